@@ -7,7 +7,7 @@
 #include "base/config/config.h"
 #include "meta/server.h"
 #include "meta/settings/settings.h"
-#include "meta/state/level.h"
+#include "meta/state/format_level.h"
 #include "raft/disk.h"
 
 static const char usage[] =

@@ -20,7 +20,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "module/lease/fence.h"
+#include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
 #include "module/lib/resp.h"
 #include "module/lib/slots.h"
@@ -31,8 +31,8 @@
 #include "module/server/event_markers.h"
 #include "module/server/node_table.h"
 #include "module/server/pause.h"
-#include "module/txn/clients.h"
 #include "module/txn/key_locks.h"
+#include "module/txn/pending_commands.h"
 #include "module/txn/step_commands.h"
 
 #define LIBRARY      "keyway_families"
@@ -119,7 +119,8 @@ static struct kw_arg arg_of(kw_text text) {
     return (struct kw_arg){text.bytes, text.length};
 }
 
-/* Keyway's own keys, and those of the numbered databases (cluster/keyspace/namespace.c), belong to no family. */
+/* Keyway's own keys, and those of the numbered databases (cluster/keyspace/numbered_databases.c), belong to no family.
+ */
 static bool is_exempt(kw_text name) {
     uint64_t database;
     if (kw_key_is_internal(name)) return true;

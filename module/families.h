@@ -2,7 +2,7 @@
 #ifndef KW_MODULE_FAMILIES_H
 #define KW_MODULE_FAMILIES_H
 
-#include "base/key_patterns.h"
+#include "base/family_patterns.h"
 #include "module/lib/arena.h"
 #include "module/server/api.h"
 

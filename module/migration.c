@@ -3,10 +3,9 @@
 
 #include <string.h>
 
-#include "module/lease/fence.h"
+#include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
 #include "module/lib/slots.h"
-#include "module/script_access.h"
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
@@ -14,6 +13,7 @@
 #include "module/server/info.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
+#include "module/server/script_access.h"
 
 /* ---- atomic migrations ---- */
 

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "base/key_patterns.h"
+#include "base/family_patterns.h"
 #include "module/families.h"
 #include "module/lib/resp.h"
 #include "module/server/arguments.h"

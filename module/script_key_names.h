@@ -1,9 +1,9 @@
 /*
- * Translates a client's key names in a script's call to the stored ones (cluster/keyspace/namespace.h). The proxy puts
- * KW.NAMES:RULE in front of the call's command. A rule has one of these forms:
+ * Translates a client's key names in a script's call to the stored ones (cluster/keyspace/numbered_databases.h). The
+ * proxy puts KW.NAMES:RULE in front of the call's command. A rule has one of these forms:
  *
  *   =PREFIX     Every name gets the prefix.
- *   *FAMILIES   These families apply. base/key_patterns.h describes their encoding.
+ *   *FAMILIES   These families apply. base/family_patterns.h describes their encoding.
  *   @           The families that the node stores apply (families.h).
  */
 #ifndef KW_MODULE_SCRIPT_KEY_NAMES_H

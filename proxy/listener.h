@@ -10,7 +10,7 @@
 
 #include "base/net/channel.h"
 #include "base/net/proxy_protocol.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 struct kw_listener;
 

@@ -6,10 +6,10 @@
 #include "base/alloc.h"
 #include "base/config/config.h"
 #include "proxy/process.h"
-#include "proxy/restart/request.h"
 #include "proxy/restart/restart.h"
 #include "proxy/restart/takeover.h"
-#include "proxy/settings.h"
+#include "proxy/restart/upgrade_command.h"
+#include "proxy/settings/settings.h"
 
 enum { EXIT_BAD_SETTING = 2 };
 

@@ -3,7 +3,7 @@
 #define KW_PROXY_PROCESS_H
 
 #include "base/config/config.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 struct kw_takeover;
 

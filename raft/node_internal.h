@@ -3,7 +3,7 @@
  *   node.c           startup, shutdown, the work of each loop iteration, and statistics
  *   node_fsm.c       libraft's state machine callbacks
  *   node_requests.c  linearizable reads, and batching records into log entries
- *   node_role.c      the role, term and leader, and fast elections
+ *   node_elections.c      the role, term and leader, and fast elections
  *   node_members.c   membership changes, leadership transfer and the format level
  */
 #ifndef KW_RAFT_NODE_INTERNAL_H
@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "raft/disk.h"
-#include "raft/guard.h"
+#include "raft/libraft_workarounds.h"
 #include "raft/node.h"
 #include "raft/transport.h"
 
@@ -235,7 +235,7 @@ void kw_raft_node_round_retry(struct kw_raft_node *node);
 /* Retries overdue rounds. Runs once per second. */
 void kw_raft_node_round_check(struct kw_raft_node *node);
 
-/* node_role.c */
+/* node_elections.c */
 void kw_raft_node_role_poll(struct kw_raft_node *node);
 const struct raft_server *kw_raft_node_server(const struct raft_configuration *conf, uint64_t id);
 unsigned kw_raft_node_voters(const struct kw_raft_node *node);

@@ -78,9 +78,9 @@ static void read_requeue(struct kw_raft_node *node, struct kw_reads *reads) {
  * ---- ReadIndex
  * Linearizable reads with ReadIndex (Ongaro's Raft thesis, section 6.4). A leader that has committed an entry in its
  * term has every acknowledged entry, unless a newer leader exists. The reads of one loop iteration therefore start a
- * round that queries each peer's term (hint.c). Once a quorum, including this node, reports the leader's term, the
- * reads are served from the current state. A newer leader needs a vote from that quorum, and a voter advances its term
- * first, so any write by that leader follows the reads.
+ * round that queries each peer's term (crash_detection.c). Once a quorum, including this node, reports the leader's
+ * term, the reads are served from the current state. A newer leader needs a vote from that quorum, and a voter advances
+ * its term first, so any write by that leader follows the reads.
  *
  * No disk I/O is needed. If a connection closes, the round is retried or the reads go through the log. If leadership is
  * lost, the reads fail.

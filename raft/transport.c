@@ -1,7 +1,7 @@
 /*
  * Implements libraft's transport interface: init, listen, connect and close. During the handshake, a connection is a
- * link, embedded in a dial or in an incoming connection. It then passes to libraft or to the crash hint (hint.c).
- * Sockets are allocated with raft_malloc, because libraft frees them.
+ * link, embedded in a dial or in an incoming connection. It then passes to libraft or to the crash hint
+ * (crash_detection.c). Sockets are allocated with raft_malloc, because libraft frees them.
  *
  * `objects` counts the dials, the incoming connections and each socket that the transport owns, until their handles
  * close. Close cancels them all and calls back when the count reaches zero. libraft retries failed connections itself.
@@ -19,7 +19,7 @@
 #include "base/error.h"
 #include "base/net/address.h"
 #include "base/net/dial.h"
-#include "base/net/relay.h"
+#include "base/net/tls_relay.h"
 #include "base/random.h"
 #include "base/warning.h"
 #include "raft/transport_filter.h"

@@ -2,11 +2,12 @@
  * The transport between metadata nodes, which implements libraft's raft_uv_transport. It resolves names asynchronously,
  * authenticates both sides (handshake.h), and passes the socket to libraft. Unauthenticated peers are limited in bytes,
  * time and connections. Sockets use TCP_NODELAY, keepalive and a 2-second TCP_USER_TIMEOUT. With TLS, traffic passes
- * through a relay (base/net/relay.h), and both sides present a certificate.
+ * through a relay (base/net/tls_relay.h), and both sides present a certificate.
  *
  * Messages from authenticated peers still pass a filter that validates lengths (transport_filter.h).
  *
- * The same listener accepts crash hint connections (hint.c). Runs on the loop thread. Callbacks never run inline.
+ * The same listener accepts crash hint connections (crash_detection.c). Runs on the loop thread. Callbacks never run
+ * inline.
  */
 #ifndef KW_RAFT_TRANSPORT_H
 #define KW_RAFT_TRANSPORT_H

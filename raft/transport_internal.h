@@ -1,4 +1,4 @@
-/* Declarations shared by transport.c and hint.c. */
+/* Declarations shared by transport.c and crash_detection.c. */
 #ifndef KW_RAFT_TRANSPORT_INTERNAL_H
 #define KW_RAFT_TRANSPORT_INTERNAL_H
 
@@ -22,7 +22,7 @@ struct kw_raft_dial *kw_raft_dial_start(struct kw_raft_transport *transport, uin
 unsigned kw_raft_dial_level(const struct kw_raft_dial *dial);
 void kw_raft_dial_cancel(struct kw_raft_dial *dial); /* `done` still runs */
 
-/* ---- hint.c */
+/* ---- crash_detection.c */
 struct kw_hints {
     struct kw_hint *outbound;        /* owned; one per peer */
     struct kw_inbound_hint *inbound; /* owned; one per peer */

@@ -17,7 +17,7 @@
 #include "base/file.h"
 #include "base/log.h"
 #include "base/systemd.h"
-#include "base/tls/tls.h"
+#include "base/tls/certificates.h"
 
 enum { LOG_LINES_PER_S = 1000 };
 

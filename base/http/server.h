@@ -17,7 +17,7 @@ struct kw_http_exchange;
 struct kw_http_options {
     const char *bind; /* see base/net/bind.h */
     unsigned port;
-    bool tls; /* uses the context from base/tls/tls.h */
+    bool tls; /* uses the context from base/tls/certificates.h */
     /* Borrowed settings for base/net/proxy_protocol.h. NULL disables the protocol. */
     const int *proxy_protocol;
     char *const *proxy_protocol_from;

@@ -12,7 +12,7 @@
 
 #include "base/buffer.h"
 #include "base/net/address.h"
-#include "base/tls/tls.h"
+#include "base/tls/certificates.h"
 
 struct kw_stream;
 

@@ -11,8 +11,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/dialect.h"
 #include "base/resp/header.h"
+#include "base/server_dialect.h"
 
 enum { STATE_START, STATE_LEN, STATE_HEADER, STATE_PAYLOAD, STATE_BIG, STATE_INLINE };
 enum {

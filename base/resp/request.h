@@ -29,7 +29,7 @@ struct kw_request_limits {
     long long max_multibulk;   /* arguments; INT_MAX, or 10 before authentication */
     long long max_bulk_unauth; /* bytes; 16384 before authentication, then max_bulk_len */
     size_t big_min;            /* bytes; SIZE_MAX disables KW_REQUEST_BIG */
-    bool follows_dialect;      /* apply the syntax of base/dialect.h instead of Redis 7.0's */
+    bool follows_dialect;      /* apply the syntax of base/server_dialect.h instead of Redis 7.0's */
 };
 
 /* Limits for reparsing a request that was already accepted. */

@@ -22,7 +22,7 @@
 #include "cli/backup/rdb.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 
 #define MANIFEST "manifest.json"
 #define MARKER   "incomplete"

@@ -27,7 +27,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
 #include "lua/library/library.h"

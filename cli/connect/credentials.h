@@ -4,7 +4,7 @@
 
 #include <stdbool.h>
 
-#include "base/tls/tls.h"
+#include "base/tls/certificates.h"
 
 /* NULL means not set. The strings are valid until the process exits. */
 struct kw_cli_login {

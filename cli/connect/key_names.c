@@ -8,7 +8,7 @@
 #include "cli/connect/link.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family_change.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/redis_reply.h"
 
 static void name_show(struct kw_str *out, const char *name, size_t len, size_t max_len) {

@@ -14,7 +14,7 @@
  */
 void kw_cli_keys_format(struct kw_str *out, const char *name, size_t len, size_t max_len);
 
-/* The settings that determine stored key names (cluster/keyspace/namespace.h), as a proxy reports them. */
+/* The settings that determine stored key names (cluster/keyspace/numbered_databases.h), as a proxy reports them. */
 struct kw_cli_naming {
     unsigned databases;           /* the 'databases' directive */
     unsigned spread;              /* bit mask of 'databases-spread' */

@@ -7,7 +7,7 @@
 #include <stdint.h>
 #include <sys/socket.h>
 
-#include "base/tls/tls.h"
+#include "base/tls/certificates.h"
 #include "cli/connect/credentials.h"
 #include "cli/connect/target.h"
 

@@ -16,7 +16,7 @@
 #include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/shard_ids.h"
 

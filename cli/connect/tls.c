@@ -14,7 +14,7 @@
 
 #include "base/arg.h"
 #include "base/base.h"
-#include "base/net/relay.h"
+#include "base/net/tls_relay.h"
 #include "cli/connect/options.h"
 #include "cli/lib/report.h"
 
@@ -26,7 +26,7 @@ static const struct {
              {"meta", KW_TLS_META, KW_CLI_SERVER_META},
              {"redis", KW_TLS_NODES, KW_CLI_SERVER_NODE}};
 
-/* The process has one TLS configuration at a time (base/tls/tls.h), so each connection first loads its own. */
+/* The process has one TLS configuration at a time (base/tls/certificates.h), so each connection first loads its own. */
 static struct profile {
     struct kw_tls_settings settings;
     bool insecure;

@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "base/tls/tls.h"
+#include "base/tls/certificates.h"
 
 /* Loads the certificates if TLS is enabled (see kw_tls_enabled_for). Returns false after reporting an error. */
 bool kw_cli_tls_start(void);
@@ -23,7 +23,7 @@ bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external);
  */
 bool kw_cli_tls_select(enum kw_tls_peer peer, const char **name);
 
-/* Attaches a TLS relay (base/net/relay.h) to a socket that is connected to `host`. Returns 0 or a libuv error. */
+/* Attaches a TLS relay (base/net/tls_relay.h) to a socket that is connected to `host`. Returns 0 or a libuv error. */
 int kw_cli_tls_secure(int fd, enum kw_tls_peer peer, const char *host);
 
 /* Writes the TLS error since the last kw_cli_tls_secure to `out`. Returns false if there was none. */

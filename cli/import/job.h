@@ -20,8 +20,8 @@
 #include "base/str.h"
 #include "base/table.h"
 #include "cli/connect/credentials.h"
-#include "cluster/family_learning/queues.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/family_learning/queue_libraries.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/topology/topology.h"
 
 enum { KW_IMPORT_PAGE = 500, KW_IMPORT_REPLID = 40, KW_IMPORT_UNKNOWN = -1, KW_IMPORT_SHOWN = 200 };

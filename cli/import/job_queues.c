@@ -3,7 +3,7 @@
  * pause it while its keys move, and is not done automatically for a large one. An import works without the families,
  * so a refusal is only reported.
  */
-#include "cluster/family_learning/queues.h"
+#include "cluster/family_learning/queue_libraries.h"
 
 #include <stdio.h>
 #include <string.h>

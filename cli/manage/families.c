@@ -19,7 +19,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 

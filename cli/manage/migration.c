@@ -19,7 +19,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/migration/operation.h"
 #include "cluster/migration/slot_set.h"
 #include "cluster/redis_reply.h"

@@ -1,7 +1,7 @@
 /*
  * `keyway-cli transactions`: lists the cross-slot transactions that hold locks, and retries or aborts a parked one. It
- * sends steps to the primaries (module/txn/attempts.c). They only record the decision, and the proxies' recovery does
- * the rest, with the usual replication.
+ * sends steps to the primaries (module/txn/crash_parking.c). They only record the decision, and the proxies' recovery
+ * does the rest, with the usual replication.
  */
 #include <stdio.h>
 #include <string.h>
@@ -75,7 +75,8 @@ static struct txn *find(struct txn *list, const char *id) {
     return list;
 }
 
-/* Reads the fields of reply_with_holder() in module/txn/attempts.c. The list is sorted by ID, and therefore by age. */
+/* Reads the fields of reply_with_holder() in module/txn/crash_parking.c. The list is sorted by ID, and therefore by
+ * age. */
 static void read_slot(struct txn **list, struct kw_resp_reader *reader, unsigned shard, unsigned shard_count) {
     char id[KW_TXN_ID_SIZE];
     struct kw_arg name = kw_resp_take_string(reader);

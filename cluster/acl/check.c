@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/error.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 
 enum { FENCED_PREFIX_ARGC = 3 }; /* arguments before the wrapped command */
 
@@ -121,7 +121,7 @@ static void check_channels(struct check *check) {
     if (patterns || handler == KW_HANDLER_subscribe || handler == KW_HANDLER_ssubscribe) end = check->argc;
     for (size_t at = 1; at < end; at++) {
         const struct kw_arg *name = &check->argv[at];
-        /* An internal shard channel can carry the messages of any channel (proxy/pubsub/lanes.c). */
+        /* An internal shard channel can carry the messages of any channel (proxy/pubsub/channel_routing.c). */
         bool needs_all = check->cmd->first_key > 0 && name->data && kw_namespace_is_internal(name->data, name->len);
         if (needs_all ? !check->selector->all_channels : !kw_selector_allows_channel(check->selector, name, patterns))
             deny(check, KW_DENIED_CHANNEL, *name, at);

@@ -9,8 +9,8 @@
 #include <strings.h>
 
 #include "base/base.h"
-#include "base/dialect.h"
 #include "base/error.h"
+#include "base/server_dialect.h"
 #include "cluster/catalog/command_internal.h"
 
 static const struct kw_key_spec key_specs[] = {

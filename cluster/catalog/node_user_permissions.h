@@ -18,8 +18,8 @@ void kw_client_user_append_setuser(struct kw_str *out, const char *name, const c
 
 /*
  * Returns this process's secret, a static string of 32 characters. The module rejects its own commands in the
- * restricted user's scripts, except for a step whose request ends with the secret (module/script_access.c). Never show
- * it to a client.
+ * restricted user's scripts, except for a step whose request ends with the secret (module/server/script_access.c).
+ * Never show it to a client.
  */
 const char *kw_client_user_secret(void);
 

@@ -9,8 +9,8 @@
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/base.h"
-#include "base/dialect.h"
 #include "base/error.h"
+#include "base/server_dialect.h"
 #include "cluster/slot.h"
 
 enum { NAME_SHOWN_BYTES = 128 };

@@ -4,7 +4,7 @@
  * topology is published when all have replied, or after a short timeout.
  *
  * After that, a timer starts rounds that poll some peers. When a view or link changes, the views are merged again: 2 ms
- * after the last reply, or 20 ms after the first change if a reply is outstanding. A hint (hint.c) is merged
+ * after the last reply, or 20 ms after the first change if a reply is outstanding. A hint (metadata_view.c) is merged
  * immediately, even before any node has replied.
  *
  * peer.c reduces every node failure to "this peer has no ID". Discovery owns the peers, the seeds and one

@@ -1,6 +1,6 @@
 /*
- * Internals shared by discovery.c (rounds, sampling, topology), peer.c (one node), hint.c and
- * locate.c.
+ * Internals shared by discovery.c (rounds, sampling, topology), peer.c (one node), metadata_view.c and
+ * address_changes.c.
  */
 #ifndef KW_CLUSTER_DISCOVERY_INTERNAL_H
 #define KW_CLUSTER_DISCOVERY_INTERNAL_H

@@ -19,8 +19,8 @@
 
 #include <string.h>
 
-#include "cluster/failover/candidate.h"
 #include "cluster/failover/in_sync.h"
+#include "cluster/failover/promotion_candidates.h"
 #include "cluster/failover/witness.h"
 
 enum {

@@ -1,7 +1,8 @@
 /*
  * Groups the last minute's samples of cross-slot operations by key prefix, and gives one answer for each prefix. Only
- * the queues of known libraries (cluster/family_learning/queues.h) get a key family, which the metadata leader creates
- * (meta/families/learning.c). Other prefixes get advice. A proxy without a metadata service has its own learner.
+ * the queues of known libraries (cluster/family_learning/queue_libraries.h) get a key family, which the metadata leader
+ * creates (meta/families/learning.c). Other prefixes get advice. A proxy without a metadata service has its own
+ * learner.
  *
  * No I/O. Not thread-safe. Times are monotonic milliseconds.
  */

@@ -12,7 +12,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
-#include "cluster/family_learning/queues.h"
+#include "cluster/family_learning/queue_libraries.h"
 
 enum { KW_SAMPLE_KEYS = 16, KW_SAMPLE_NAME_MAX = 160, KW_SAMPLE_PREFIX_MAX = 64 };
 

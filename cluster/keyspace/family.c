@@ -1,4 +1,4 @@
-/* Applies the families' rules to key names, and counts their events. base/key_patterns.h has the mapping itself. */
+/* Applies the families' rules to key names, and counts their events. base/family_patterns.h has the mapping itself. */
 #include "cluster/keyspace/family.h"
 
 #include <ctype.h>
@@ -9,7 +9,7 @@
 #include "base/base.h"
 #include "cluster/keyspace/family_internal.h"
 #include "cluster/keyspace/family_stats.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 
 /* Returns the first family that matches the name, or NULL. */
 static const struct kw_family *family_of(const struct kw_families *families, const char *name, size_t len,

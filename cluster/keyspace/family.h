@@ -22,7 +22,7 @@
 #include <stddef.h>
 
 #include "base/arg.h"
-#include "base/key_patterns.h"
+#include "base/family_patterns.h"
 #include "base/str.h"
 
 /* Records of the metadata service's `families` table. One record has all families, because their order matters. */
@@ -127,7 +127,7 @@ enum kw_family_effect kw_families_effect(const struct kw_families *families);
 /* Returns the families as a one-line Lua table (borrowed), for lua/scripts/keyspace/families.lua. */
 const char *kw_families_lua(const struct kw_families *families);
 
-/* Returns all patterns as base/key_patterns.h encodes them, borrowed. */
+/* Returns all patterns as base/family_patterns.h encodes them, borrowed. */
 struct kw_arg kw_families_encoded(const struct kw_families *families);
 
 /*

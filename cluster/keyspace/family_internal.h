@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "base/key_patterns.h"
+#include "base/family_patterns.h"
 #include "base/str.h"
 #include "cluster/keyspace/family.h"
 

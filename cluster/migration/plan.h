@@ -56,7 +56,7 @@ struct kw_migration_input {
     bool formats_differ;              /* some transfer's target cannot read its source's DUMP format */
     bool owned;                       /* the slot map already assigns the window to the target */
     bool failover, target_failover;   /* a failover is running; it is for the target shard */
-    unsigned pause_ms;                /* remaining throttle pause for the source (pace.h) */
+    unsigned pause_ms;                /* remaining throttle pause for the source (throttle.h) */
     struct kw_migration_progress progress;
 };
 

@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/base.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 
 static bool has_database(unsigned slot) {
     for (unsigned number = 1; number < KW_DATABASES_MAX; number++) {

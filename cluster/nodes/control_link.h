@@ -14,7 +14,7 @@
 #include <stddef.h>
 #include <uv.h>
 
-#include "base/tls/tls.h"
+#include "base/tls/certificates.h"
 
 struct kw_control_link;
 struct redisReply;

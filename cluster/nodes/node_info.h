@@ -15,7 +15,7 @@ enum kw_health {
     KW_HEALTH_GONE,         /* the process exited: connections are refused, or a new process replies */
 };
 
-/* The lease that keyway.so enforces on a primary (module/lease/rule.h). */
+/* The lease that keyway.so enforces on a primary (module/lease/validity.h). */
 enum kw_lease_status {
     KW_LEASE_OFF,     /* the node serves without one, or lacks the module */
     KW_LEASE_HELD,    /* also the status of a replica whose lease is enabled */

@@ -9,8 +9,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/glob.h"
-#include "cluster/keyspace/namespace.h"
-#include "lua/script/parse.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "lua/client_scripts/key_analysis.h"
 #include "lua/scripts/embedded.h"
 
 enum { ZERO = 'M', NUMBER_MAX = 12 }; /* each number in an entry is encoded as one letter */

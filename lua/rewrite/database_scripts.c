@@ -5,7 +5,7 @@
 
 #include "base/base.h"
 #include "base/resp/command.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/scripts/embedded.h"
 

@@ -7,10 +7,10 @@
 #include "cluster/catalog/command.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
-#include "cluster/keyspace/rules.h"
-#include "lua/script/parse.h"
-#include "lua/script/shebang.h"
+#include "cluster/keyspace/key_name_positions.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "lua/client_scripts/key_analysis.h"
+#include "lua/client_scripts/shebang.h"
 #include "lua/scripts/embedded.h"
 
 /* The "#if" sections of scripts/keyspace/. */

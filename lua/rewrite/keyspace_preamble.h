@@ -1,8 +1,8 @@
 /*
  * The keyspace preamble lets a script use the client's key names in databases 1 to 15 and in key families. Nodes store
- * such keys under other names (see cluster/keyspace/namespace.h), and a script can compute names that it did not
- * declare. The preamble therefore restores the client's names in KEYS, and has the names in each call translated. The
- * planner (lua/rewrite/plan.h) chooses between two forms:
+ * such keys under other names (see cluster/keyspace/numbered_databases.h), and a script can compute names that it did
+ * not declare. The preamble therefore restores the client's names in KEYS, and has the names in each call translated.
+ * The planner (lua/rewrite/plan.h) chooses between two forms:
  *
  *   For the module   Each call gets the rule as an additional first argument, which the filter removes
  * (module/script_key_names.h). redis.call('HGET', id .. ':x', field) becomes redis.call(__keyspace,'HGET', id .. ':x',

@@ -6,10 +6,10 @@
 
 #include "base/alloc.h"
 #include "cluster/catalog/command.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "lua/client_scripts/script.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/rewrite/keyspace_preamble.h"
-#include "lua/script/script.h"
 #include "lua/scripts/embedded.h"
 
 /* Removes the extra key that the keyspace preamble requires. */

@@ -6,7 +6,7 @@
 #include "cluster/acl/check.h"
 #include "cluster/acl/user.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
 #include "lua/rewrite/keyspace_preamble.h"
 

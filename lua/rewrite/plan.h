@@ -11,7 +11,7 @@
 #include <stdint.h>
 
 #include "base/arg.h"
-#include "lua/script/parse.h"
+#include "lua/client_scripts/key_analysis.h"
 
 struct kw_namespace;
 struct kw_user;

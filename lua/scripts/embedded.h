@@ -6,8 +6,8 @@
 #define KW_LUA_SCRIPTS_EMBEDDED_H
 
 #include "base/arg.h"
-#include "base/dialect.h"
 #include "base/lua_string.h"
+#include "base/server_dialect.h"
 #include "base/str.h"
 
 struct kw_txn_script;

@@ -15,8 +15,8 @@
 #include "base/log.h"
 #include "base/warning.h"
 #include "cluster/failover/witness.h"
-#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
+#include "meta/failover/migration_handover.h"
 #include "meta/history/state/history.h"
 
 enum {

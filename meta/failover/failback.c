@@ -9,7 +9,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "cluster/failover/placement.h"
+#include "cluster/failover/failback_choice.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/restore.h"
 #include "meta/failover/internal.h"

@@ -1,6 +1,6 @@
 /*
  * Failback keeps the primaries spread over hosts and zones. Once the cluster has been healthy and idle for an interval,
- * the leader requests the planned failover that cluster/failover/placement.h chooses. That failover restarts the
+ * the leader requests the planned failover that cluster/failover/failback_choice.h chooses. That failover restarts the
  * interval, as a new leader does. Loop thread only.
  */
 #ifndef KW_META_FAILOVER_FAILBACK_H

@@ -15,7 +15,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
-#include "cluster/nodes/prober.h"
+#include "cluster/nodes/failure_detector.h"
 
 struct kw_failback_settings;
 struct kw_failover;

@@ -1,6 +1,6 @@
 /*
  * Keeps each shard's in-sync set in the slot map (cluster/failover/in_sync.h), and passes it to the primary as the
- * members of its lease (module/lease/rule.h). The leader runs this after every change of a probe or of the map.
+ * members of its lease (module/lease/validity.h). The leader runs this after every change of a probe or of the map.
  *
  * The primary's members always include the committed set. A replica leaves the map first and the lease second, and
  * joins in the opposite order. A grant follows a quorum read, and is void if the node has had another one since the

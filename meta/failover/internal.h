@@ -10,7 +10,7 @@
 #include "meta/failover/failback.h"
 #include "meta/failover/failover.h"
 #include "meta/failover/lost_writes.h"
-#include "meta/failover/reporter.h"
+#include "meta/failover/vote_sender.h"
 #include "meta/failover/votes.h"
 #include "meta/leader/task.h"
 #include "meta/maintenance/maintenance.h"
@@ -25,7 +25,7 @@ struct kw_lease_extension {
     bool covers;           /* see kw_sync_place */
 };
 
-/* What the leader remembers about a replica that may need a full synchronization (rebuild.c). */
+/* What the leader remembers about a replica that may need a full synchronization (replica_rebuild.c). */
 struct kw_failover_rebuild {
     long long gap;              /* a distance to its primary's offset; -1 for another history, 0 for none */
     uint64_t since_ms, seen_ms; /* when it first and last had that distance */
@@ -114,7 +114,7 @@ enum { KW_FAILOVER_TICK_MS = 250 };
 /* Asks the planner for the next step and starts it, unless one is running. */
 void kw_failover_evaluate(struct kw_failover *failover);
 
-/* ---- detection.c */
+/* ---- down_quorum.c */
 
 /* Updates each node's health from the majority vote. */
 void kw_failover_update_health(struct kw_failover *failover, uint64_t now);
@@ -141,9 +141,10 @@ bool kw_failover_has_restarted(const struct kw_failover *failover, unsigned inde
 
 /* ---- Redis nodes */
 
-/* Turns replaced primaries that have returned into replicas (rejoin.c). */
+/* Turns replaced primaries that have returned into replicas (old_primary.c). */
 void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now);
-/* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe (rebuild.c). */
+/* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe
+ * (replica_rebuild.c). */
 void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, uint64_t now);
 
 /* ---- in-sync sets and leases (failover/in_sync.c) */

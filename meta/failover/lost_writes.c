@@ -17,7 +17,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "cluster/failover/loss.h"
+#include "cluster/failover/lost_writes_estimate.h"
 
 enum {
     CASES_MAX = 16,         /* the oldest are evicted */

@@ -5,8 +5,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
+#include "meta/failover/migration_handover.h"
 
 struct kw_failover_waiter {
     LIST_ENTRY(kw_failover_waiter) entry;

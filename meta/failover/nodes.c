@@ -4,8 +4,8 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
+#include "meta/failover/migration_handover.h"
 
 const char *kw_failover_node_name(const struct kw_map_node *node) {
     static char text[2][KW_TOPO_HOST_MAX + 16];

@@ -9,8 +9,8 @@
 #include "base/log.h"
 #include "cluster/nodes/lock_module.h"
 #include "lua/scripts/embedded.h"
-#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
+#include "meta/failover/migration_handover.h"
 #include "meta/leader/deadline.h"
 
 enum { CONFIRM_TIMEOUT_MS = 100 };

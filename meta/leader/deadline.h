@@ -9,7 +9,7 @@
 #include <stdint.h>
 
 #include "base/clock.h"
-#include "cluster/nodes/prober.h"
+#include "cluster/nodes/failure_detector.h"
 
 /* Returns the time `ms` from now on the node's clock, in microseconds. Errs early if its replies are slow. */
 static inline long long kw_deadline_us(const struct kw_probe *probe, unsigned ms) {

@@ -5,7 +5,7 @@
  * would change nothing, such as polling a held lock, bypasses the log and is served as a linearizable read. That
  * shortcut is not used while the connection has earlier pending requests, which may involve the same lock.
  *
- * A waiting client has a pending reply until its claim leaves the queue (meta/locks/leases.h). If the client
+ * A waiting client has a pending reply until its claim leaves the queue (meta/locks/lease_expiry.h). If the client
  * disconnects, its claims are dropped at once, or after a grace period if it can retry with its REQ. A grant is
  * withdrawn only while it is provisional, which the state machine decides. LOCK CHECK is here because it confirms
  * grants.
@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "meta/locks/commands.h"
-#include "meta/locks/leases.h"
+#include "meta/locks/lease_expiry.h"
 #include "meta/locks/quota.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"

@@ -1,7 +1,8 @@
 /*
  * Applies log entries. An entry is fully decoded before its first record is applied, so an invalid entry changes
- * nothing. A record with a known request ID gets its cached result (requests.h). Any other record goes through the
- * check function and then the write function of its type. A group is checked in full before its first write.
+ * nothing. A record with a known request ID gets its cached result (request_deduplication.h). Any other record goes
+ * through the check function and then the write function of its type. A group is checked in full before its first
+ * write.
  *
  * Versions count writes and are never below the entry's index, so two writes in one entry have different versions. They
  * start at the wall clock when a service is created or restored, so no version is reused after data loss.

@@ -15,7 +15,7 @@
 #include <uv.h>
 
 #include "base/str.h"
-#include "cluster/nodes/prober.h"
+#include "cluster/nodes/failure_detector.h"
 #include "meta/state/slot_map.h"
 
 struct kw_maintenance;

@@ -20,7 +20,7 @@
 #include "cluster/redis_reply.h"
 #include "lua/library/library.h"
 #include "lua/scripts/event_markers.h"
-#include "meta/failover/handover.h"
+#include "meta/failover/migration_handover.h"
 #include "meta/migration/internal.h"
 
 enum {

@@ -19,7 +19,7 @@
 #include "base/warning.h"
 #include "cluster/failover/operation.h"
 #include "cluster/restore.h"
-#include "meta/failover/handover.h"
+#include "meta/failover/migration_handover.h"
 #include "meta/failover/missing_module.h"
 #include "meta/families/move.h"
 

@@ -12,7 +12,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "meta/failover/handover.h"
+#include "meta/failover/migration_handover.h"
 #include "meta/state/operations.h"
 
 enum { SOURCES = KW_MIGRATION_SOURCES_MAX, TURN_MS = 1, WINDOW_TURN_MS = 100, COACCESS_MS = 20 };

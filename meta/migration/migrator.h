@@ -10,8 +10,8 @@
 
 #include <uv.h>
 
-#include "cluster/migration/pace.h"
 #include "cluster/migration/slot_set.h"
+#include "cluster/migration/throttle.h"
 #include "cluster/nodes/control_link.h"
 
 struct kw_failover;
@@ -41,7 +41,7 @@ unsigned long long kw_migration_keys(const struct kw_migrator *migrator);
 /* Closes the migration. The memory is freed from the loop. */
 void kw_migration_close(struct kw_migrator *migrator);
 
-/* Records that two slots were accessed together (affinity.h). `migrator` may be NULL, here and below. */
+/* Records that two slots were accessed together (slot_colocation.h). `migrator` may be NULL, here and below. */
 void kw_migration_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor);
 /* Records a proxy's latency report. See kw_pace_observe(). */
 void kw_migration_report_latency(struct kw_migrator *migrator, const struct kw_pace_report *report);

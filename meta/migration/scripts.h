@@ -15,7 +15,7 @@
 #include <stdbool.h>
 
 #include "cluster/migration/slot_set.h"
-#include "cluster/nodes/prober.h"
+#include "cluster/nodes/failure_detector.h"
 #include "meta/leader/node_command.h"
 
 enum kw_migration_script {
@@ -23,8 +23,8 @@ enum kw_migration_script {
     KW_SCRIPT_BEGIN,      /* spare; returns its entries if a batch was interrupted */
     KW_SCRIPT_MARK,       /* target ID or "", then slot, tag, ...: see migration/steps.c; marks all if none has locks */
     KW_SCRIPT_EMPTY,      /* on the target: slots; returns those that have no keys there */
-    KW_SCRIPT_LOCK,       /* chooses and locks a batch; see send.c */
-    KW_SCRIPT_SEND,       /* migrates the batch; see send.c */
+    KW_SCRIPT_LOCK,       /* chooses and locks a batch; see key_batches.c */
+    KW_SCRIPT_SEND,       /* migrates the batch; see key_batches.c */
     KW_SCRIPT_FORGET,     /* spare; empties it */
     KW_SCRIPT_UNLOCK,     /* spare, tags; unlocks the batch in those slots */
     KW_SCRIPT_FIX_EXPIRY, /* on the target: tolerance in ms, then key, expiry, ... */

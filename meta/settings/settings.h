@@ -12,8 +12,8 @@
 #include "base/daemon/daemon.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"
-#include "cluster/failover/placement.h"
-#include "cluster/migration/pace.h"
+#include "cluster/failover/failback_choice.h"
+#include "cluster/migration/throttle.h"
 #include "raft/address.h"
 
 /* The storage quotas, in bytes. They are the largest with which a backup still fits (meta/commands/backup.c). */

@@ -5,8 +5,8 @@
  *   [16-byte request ID, if flagged]
  *   [u64 expect] [u16 table, u16 key length, key] [value: the remaining bytes]
  *
- * `layouts` lists the parts of each type. A new type or version needs a new format level (level.h). Decoding does not
- * copy.
+ * `layouts` lists the parts of each type. A new type or version needs a new format level (format_level.h). Decoding
+ * does not copy.
  */
 #include "meta/state/record.h"
 

@@ -12,7 +12,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
-#include "meta/state/level.h"
+#include "meta/state/format_level.h"
 
 enum {
     KW_RECORD_BATCH_MAX = 512,              /* records per entry that readers accept */

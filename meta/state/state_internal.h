@@ -5,7 +5,7 @@
 #include <stdbool.h>
 
 #include "base/str.h"
-#include "meta/state/requests.h"
+#include "meta/state/request_deduplication.h"
 #include "meta/state/state.h"
 
 /* Snapshots with higher counters are rejected, so that no counter can overflow. */

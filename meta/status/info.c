@@ -9,7 +9,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/metrics/process.h"
-#include "base/tls/tls.h"
+#include "base/tls/certificates.h"
 #include "cluster/discovery/discovery.h"
 #include "meta/status/status.h"
 

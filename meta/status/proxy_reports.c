@@ -8,7 +8,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/resp/json.h"
-#include "meta/failover/reporter.h"
+#include "meta/failover/vote_sender.h"
 #include "meta/status/site.h"
 
 enum {

@@ -1,6 +1,6 @@
 /*
- * Runs the lease (rule.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
- * has no lease, fence.c keeps it from serving and from claiming its slots.
+ * Runs the lease (validity.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
+ * has no lease, stop_serving.c keeps it from serving and from claiming its slots.
  *
  *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
  *   KW.LEASE EXTEND serial stamp offset member     on behalf of a member that lags; INFO returns the stamp
@@ -14,9 +14,9 @@
 #include <string.h>
 #include <time.h>
 
-#include "module/lease/fence.h"
 #include "module/lease/lease_file.h"
-#include "module/lease/rule.h"
+#include "module/lease/stop_serving.h"
+#include "module/lease/validity.h"
 #include "module/lib/assert.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"

@@ -1,4 +1,4 @@
-/* The primary's lease on this node. rule.h defines it. */
+/* The primary's lease on this node. validity.h defines it. */
 #ifndef KW_MODULE_LEASE_LEASE_H
 #define KW_MODULE_LEASE_LEASE_H
 

@@ -11,7 +11,7 @@
  */
 #include <string.h>
 
-#include "base/key_patterns.h"
+#include "base/family_patterns.h"
 #include "module/txn/steps_internal.h"
 
 enum { EXPIRY_HORIZON_MS = 60000, FORWARDED_DEADLINE_MS = 500, MAX_PREFIX_BYTES = 256, LARGE_JOURNAL_BYTES = 65536 };

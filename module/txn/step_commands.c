@@ -10,12 +10,12 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "module/lease/fence.h"
+#include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
-#include "module/script_access.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/catalog.h"
+#include "module/server/script_access.h"
 #include "module/txn/step_server.h"
 #include "module/txn/steps.h"
 

@@ -9,9 +9,9 @@
 #include "module/lib/slots.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
-#include "module/txn/clients.h"
 #include "module/txn/key_locks.h"
-#include "module/txn/rejections.h"
+#include "module/txn/pending_commands.h"
+#include "module/txn/rejection_numbers.h"
 #include "module/txn/reservations.h"
 
 /* The running command. */

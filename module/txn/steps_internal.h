@@ -1,13 +1,14 @@
 /*
- * The state of a step, shared by steps.c (requests, locks, batches and recovery), hops.c (programs), journal.c (their
- * calls), loops.c (prefetching), cross_slot_commands.h (commands that span slots) and attempts.c (repeated steps).
+ * The state of a step, shared by steps.c (requests, locks, batches and recovery), hops.c (programs), script_replay.c
+ * (their calls), loop_prefetch.c (prefetching), cross_slot_commands.h (commands that span slots) and crash_parking.c
+ * (repeated steps).
  *
  * A transaction keeps its state in these keys, where TAG is a hash tag of the slot:
  *
  *   keyway:{TAG}locks      Hash from each locked key to "ID DETAIL". The filter enforces these locks.
  *   keyway:{TAG}txn:ID     Hash with the results of the hops that started in this slot, by hop number. In the home
  *                          slot, it is also the transaction record: program, protocol, heartbeat, waits_for, and the
- *                          text of each script under its SHA1. attempts.c adds fields of its own.
+ *                          text of each script under its SHA1. crash_parking.c adds fields of its own.
  *   keyway:{TAG}ended:ID   Tombstone, which stops a delayed step from taking locks in this slot. It expires.
  *   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
  *   keyway:{TAG}token:P    Is locked as the token of the key prefix P, in one fixed slot. The key never exists.
@@ -153,7 +154,7 @@ bool kw_keys_share_slot(kw_list keys);
 /* Runs a client's command on one slot, and returns its reply in `scratch`. `argv` is empty for an invalid frame. */
 kw_text kw_step_run_command(kw_step *s, kw_list argv, bool writes);
 
-/* ---- attempts.c. A `slot` must be local. */
+/* ---- crash_parking.c. A `slot` must be local. */
 
 /* Call one of these last before a client's commands run. A committed step keeps its count in `slot`, which it holds. */
 bool kw_step_check_uncommitted(kw_step *s);
@@ -263,7 +264,7 @@ bool kw_hop_prepare_write(kw_hop *h, kw_list keys);
 /* Ends the step with this status. */
 void kw_hop_refuse(kw_hop *h, const char *status);
 
-/* ---- journal.c */
+/* ---- script_replay.c */
 
 /* The reply to a call that must wait for another hop. lua/scripts/txn/redis_api.lua recognizes its code. */
 #define KW_SUSPENDED TEXT("-KWSTOP The script continues on another shard\r\n")
@@ -296,7 +297,7 @@ void kw_journal_want(kw_hop *h, const kw_key *key);
 /* Ends the current command with this error. */
 void kw_journal_fail(kw_hop *h, kw_text error);
 
-/* ---- loops.c */
+/* ---- loop_prefetch.c */
 
 struct kw_loop *kw_loop_new(kw_arena *arena);
 /* Returns true, and sets `*reply`, if a prefetched read determines the reply to the current call. */

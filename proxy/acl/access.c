@@ -5,9 +5,9 @@
 #include <strings.h>
 
 #include "base/alloc.h"
-#include "base/dialect.h"
+#include "base/server_dialect.h"
 #include "cluster/acl/category.h"
-#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/key_name_positions.h"
 #include "lua/library/library.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/prefix_emulation.h"

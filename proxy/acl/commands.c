@@ -8,8 +8,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/dialect.h"
 #include "base/random.h"
+#include "base/server_dialect.h"
 #include "cluster/acl/category.h"
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"

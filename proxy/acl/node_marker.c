@@ -8,12 +8,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/random.h"
-#include "cluster/nodes/round.h"
+#include "cluster/nodes/primaries_broadcast.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/topology.h"
 #include "lua/library/library.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 #define LIBRARY KW_USERS_LIBRARY
 

@@ -27,7 +27,7 @@
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/session/session.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 enum { RETRY_MS = 200, LOAD_POLL_MS = 20, MARK_POLL_MS = 1000 };
 

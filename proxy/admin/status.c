@@ -16,7 +16,7 @@
 #include "proxy/admin/snapshot.h"
 #include "proxy/core/stats.h"
 #include "proxy/meta/sync.h"
-#include "proxy/txn/advice.h"
+#include "proxy/txn/key_sampling.h"
 
 enum { COOLDOWN_MS = 50, RESP = 3 };
 

@@ -9,7 +9,7 @@
 
 #include "cluster/discovery/discovery.h"
 #include "proxy/core/server.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 struct kw_status;
 

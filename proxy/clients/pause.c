@@ -10,14 +10,14 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/str.h"
-#include "lua/script/script.h"
-#include "lua/script/shebang.h"
+#include "lua/client_scripts/script.h"
+#include "lua/client_scripts/shebang.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/send.h"
-#include "proxy/session/intake.h"
+#include "proxy/session/input.h"
 #include "proxy/session/transaction.h"
 
 static uint64_t remaining_us(const struct kw_alert *alert) {

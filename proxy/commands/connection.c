@@ -2,7 +2,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/dialect.h"
+#include "base/server_dialect.h"
 #include "proxy/acl/access.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"

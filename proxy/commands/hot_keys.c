@@ -7,13 +7,13 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/redis_reply.h"
 #include "proxy/commands/commands.h"
 #include "proxy/core/hot_keys.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"
-#include "proxy/session/gather.h"
+#include "proxy/session/all_shards.h"
 
 enum { DEFAULT_COUNT = 10 };
 

@@ -17,9 +17,9 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/resp/command.h"
-#include "base/tls/tls.h"
+#include "base/tls/certificates.h"
 #include "cluster/discovery/discovery.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/topology/shard_ids.h"
 #include "lua/rewrite/database_scripts.h"
@@ -33,7 +33,7 @@
 #include "proxy/pubsub/receivers.h"
 #include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 #include "proxy/upstream/upstream.h"
 
 enum { SHARD_WAIT_US = 1000 * 1000 };

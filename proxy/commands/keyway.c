@@ -16,7 +16,7 @@
 #include "proxy/request/async.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/session/call.h"
-#include "proxy/txn/advice.h"
+#include "proxy/txn/key_sampling.h"
 
 enum { NAME_SHOWN_BYTES = 64 };
 

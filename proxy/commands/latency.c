@@ -6,8 +6,8 @@
 
 #include "base/alloc.h"
 #include "cluster/redis_reply.h"
+#include "proxy/session/all_shards.h"
 #include "proxy/session/call.h"
-#include "proxy/session/gather.h"
 
 /* ---- LATENCY LATEST */
 

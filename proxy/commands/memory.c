@@ -6,8 +6,8 @@
 
 #include "base/base.h"
 #include "cluster/redis_reply.h"
+#include "proxy/session/all_shards.h"
 #include "proxy/session/call.h"
-#include "proxy/session/gather.h"
 
 static double sum_of(const struct kw_gathered *all, const char *name) {
     double sum = 0;

@@ -14,8 +14,8 @@
 #include "base/clock.h"
 #include "base/resp/request.h"
 #include "base/secret.h"
-#include "cluster/keyspace/namespace.h"
-#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/key_name_positions.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/server.h"
@@ -23,7 +23,7 @@
 #include "proxy/dispatch/run.h"
 #include "proxy/session/backpressure.h"
 #include "proxy/session/call.h"
-#include "proxy/session/intake.h"
+#include "proxy/session/input.h"
 
 enum { BATCH_MAX = 64 * 1024 };
 

@@ -5,7 +5,7 @@
 #include "base/base.h"
 #include "base/resp/command.h"
 #include "proxy/commands/commands.h"
-#include "proxy/session/gather.h"
+#include "proxy/session/all_shards.h"
 
 static const redisReply *replicas_of(const redisReply *role) {
     return kw_redis_at_of(role, 2, REDIS_REPLY_ARRAY);

@@ -10,8 +10,8 @@
 #include "base/resp/command.h"
 #include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/session/all_shards.h"
 #include "proxy/session/call.h"
-#include "proxy/session/gather.h"
 
 void kw_cmd_bgsave(struct kw_command_call *call) {
     /* Some shards may have finished already when Valkey's BGSAVE CANCEL arrives. */

@@ -14,7 +14,7 @@
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"
-#include "proxy/session/gather.h"
+#include "proxy/session/all_shards.h"
 
 enum { DEFAULT_COUNT = 10 };
 

@@ -19,14 +19,14 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/dialect.h"
 #include "base/resp/command.h"
+#include "base/server_dialect.h"
 #include "proxy/core/request.h"
 #include "proxy/request/async.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/session/all_shards.h"
 #include "proxy/session/call.h"
-#include "proxy/session/gather.h"
 #include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 

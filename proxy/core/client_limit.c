@@ -4,7 +4,7 @@
 #include "base/base.h"
 #include "base/net/descriptors.h"
 #include "base/warning.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 enum {
     PROCESS_FDS = 64,   /* event loop, listeners, files, metadata service, resolver */

@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/metrics/sketch.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
 
 enum {

@@ -104,7 +104,7 @@ struct kw_pipeline {
     bool leaving : 1;         /* a drain closes it between requests; see kw_flow_is_leaving() */
     bool writes_lost : 1;     /* one of its writes may be lost, and WAIT has not reported that yet */
     bool loss_reported : 1;   /* the last WAIT has reported it */
-    bool has_outdated : 1;    /* the queue may have an outdated request; see families/replay.h */
+    bool has_outdated : 1;    /* the queue may have an outdated request; see families/remap_requests.h */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */
     bool closing : 1;      /* no more output will be sent */

@@ -15,7 +15,7 @@
 #include "base/resp/request.h"
 #include "base/sm.h"
 #include "base/str.h"
-#include "lua/script/script.h"
+#include "lua/client_scripts/script.h"
 #include "meta/client/meta_client.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"

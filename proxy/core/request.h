@@ -5,7 +5,7 @@
  *                       |          ^
  *                       +-> REPLICATING    (durable writes: see request/durable.h)
  *
- * A request that is withdrawn goes back from PARKED to NEW (families/replay.h).
+ * A request that is withdrawn goes back from PARKED to NEW (families/remap_requests.h).
  *
  * A hot read goes from NEW to COALESCED, and from there like a new request (request/coalesce.h).
  *
@@ -73,7 +73,7 @@ enum kw_request_flag {
     KW_REQF_ADMIN = 1 << 21,       /* uses a link of the admin user; see upstream/login.h */
     KW_REQF_RUN = 1 << 22,         /* valid for one node process only; see upstream/node_history.h */
     KW_REQF_WATCH = 1 << 23,       /* WATCH or its EXEC; uses the watching link */
-    KW_REQF_PUBLISH = 1 << 24,     /* its reply counts subscribers: see publish.h */
+    KW_REQF_PUBLISH = 1 << 24,     /* its reply counts subscribers: see count_replies.h */
     KW_REQF_DURABLE = 1 << 25,     /* a write that replicas must have: see request/durable.h */
     KW_REQF_NAMES = 1 << 26,       /* its reply may contain key names: see request/reply_names.h */
     KW_REQF_FCALL = 1 << 27,       /* a transaction that calls functions */
@@ -119,7 +119,8 @@ struct kw_request_tracking {
 
 /* In the frame of a request with `wrapped_script`, the client's own call starts at this argument. */
 enum { KW_WRAPPED_CALL_ARG = 6 };
-/* The start of a PUBLISH that avoids the cluster bus. A slot and the client's own call follow; see pubsub/lanes.c. */
+/* The start of a PUBLISH that avoids the cluster bus. A slot and the client's own call follow; see
+ * pubsub/channel_routing.c. */
 #define KW_LANE_CALL "*5\r\n$7\r\nKW.LANE\r\n"
 
 struct kw_request {
@@ -177,7 +178,7 @@ struct kw_request {
     bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_load.h */
     bool has_call : 1;          /* `frame` only holds the client's arguments for SLOWLOG */
     char reply_type;            /* first byte of the reply */
-    uint8_t ns;                 /* namespace of the frame's keys; see cluster/keyspace/namespace.h */
+    uint8_t ns;                 /* namespace of the frame's keys; see cluster/keyspace/numbered_databases.h */
     uint8_t guard;              /* enum kw_guard */
     uint8_t replicas;           /* with KW_REQF_DURABLE: required acknowledgments */
     uint8_t fence;              /* enum kw_fenced */

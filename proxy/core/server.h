@@ -12,7 +12,7 @@
 #include <uv.h>
 
 #include "proxy/core/alert.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 struct kw_config;
 struct kw_family_version;

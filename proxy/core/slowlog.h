@@ -12,7 +12,7 @@
 #include "base/arg.h"
 #include "base/net/address.h"
 #include "base/str.h"
-#include "lua/script/shebang.h"
+#include "lua/client_scripts/shebang.h"
 
 struct kw_command;
 struct kw_pipeline;

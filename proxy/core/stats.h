@@ -11,7 +11,7 @@
 #include "base/metrics/histogram.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 
 struct kw_history;
 

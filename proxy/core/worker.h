@@ -110,7 +110,7 @@ struct kw_worker {
     bool draining, stopping;       /* it exits after this drain; it is closing its handles */
     unsigned async_count;          /* requests that it must complete before it exits; see request/async.h */
     uint32_t abandoned;            /* blocked requests of disconnected clients; see request/blocking_cancel.h */
-    struct kw_requeue *requeues;   /* owned list; see request/requeue.h */
+    struct kw_requeue *requeues;   /* owned list; see request/undelivered_pops.h */
 
     /* Reading and planning commands. */
     struct kw_pool *pool;
@@ -135,7 +135,7 @@ struct kw_worker {
     /* Features. Each creates and frees its own state. */
     struct kw_worker_keyspace keyspace;
     struct kw_worker_scripts scripts;
-    struct kw_txn_engine *txn;     /* NULL until needed; see txn/engine.h */
+    struct kw_txn_engine *txn;     /* NULL until needed; see txn/scheduler.h */
     struct kw_meta_client *leader; /* NULL until needed; see leader_client.h */
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;

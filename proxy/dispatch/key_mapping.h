@@ -1,6 +1,7 @@
 /*
- * Maps a client's command to the form that the nodes receive: with stored key names (cluster/keyspace/namespace.h), and
- * sometimes as a different command. proxy/request/reply_names.h maps the replies. Call on the worker's thread.
+ * Maps a client's command to the form that the nodes receive: with stored key names
+ * (cluster/keyspace/numbered_databases.h), and sometimes as a different command. proxy/request/reply_names.h maps the
+ * replies. Call on the worker's thread.
  */
 #ifndef KW_PROXY_DISPATCH_KEY_MAPPING_H
 #define KW_PROXY_DISPATCH_KEY_MAPPING_H
@@ -11,7 +12,7 @@
 #include "base/arg.h"
 #include "base/resp/request.h"
 #include "base/str.h"
-#include "proxy/session/intake.h"
+#include "proxy/session/input.h"
 
 struct kw_call;
 struct kw_chunk;

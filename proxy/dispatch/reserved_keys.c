@@ -1,7 +1,7 @@
 /* Checks a command's keys and SORT patterns for reserved prefixes, and writes the error. */
 #include "proxy/dispatch/reserved_keys.h"
 
-#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/key_name_positions.h"
 
 bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);

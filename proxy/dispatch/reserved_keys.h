@@ -12,12 +12,12 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/session.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 /* Returns true and writes `error` if the name is reserved in database 0, regardless of the selected database. */
 bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error);

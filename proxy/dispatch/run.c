@@ -1,6 +1,6 @@
 /*
- * Plans and dispatches a command that admit.c has let through, or passes it to a feature's stage (core/features.h). The
- * run_*() functions return false if it must wait.
+ * Plans and dispatches a command that admission.c has let through, or passes it to a feature's stage (core/features.h).
+ * The run_*() functions return false if it must wait.
  */
 #include "proxy/dispatch/run.h"
 
@@ -8,19 +8,19 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/dialect.h"
 #include "base/resp/command.h"
+#include "base/server_dialect.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/slot.h"
+#include "lua/client_scripts/script.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
-#include "lua/script/script.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/admit.h"
+#include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/key_mapping.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/server_quirks.h"
@@ -31,7 +31,7 @@
 #include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
-#include "proxy/session/intake.h"
+#include "proxy/session/input.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 

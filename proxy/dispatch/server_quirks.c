@@ -6,7 +6,7 @@
 #include "base/resp/command.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/admit.h"
+#include "proxy/dispatch/admission.h"
 #include "proxy/session/call.h"
 #include "proxy/session/session.h"
 

@@ -20,10 +20,10 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/blocking_cancel.h"
-#include "proxy/request/requeue.h"
+#include "proxy/request/undelivered_pops.h"
 #include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
-#include "proxy/txn/engine.h"
+#include "proxy/txn/scheduler.h"
 
 enum { LINGER_US = 300 * 1000, BORROWED_US = 500 * 1000 };
 

@@ -9,7 +9,7 @@
 #include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/leader_client.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -9,7 +9,7 @@
 #include "base/log.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/family_change.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"

@@ -1,6 +1,7 @@
 /*
  * Switches the workers to new key families, while their clients keep running. Requests that were mapped with the old
- * ones are mapped again if the nodes reject them (proxy/families/replay.h). Call on the main thread, unless noted.
+ * ones are mapped again if the nodes reject them (proxy/families/remap_requests.h). Call on the main thread, unless
+ * noted.
  */
 #ifndef KW_PROXY_FAMILIES_SWITCH_H
 #define KW_PROXY_FAMILIES_SWITCH_H

@@ -14,8 +14,8 @@
 #include "base/base.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
-#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/key_name_positions.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/dispatch/reserved_keys.h"
@@ -24,11 +24,11 @@
 #include "proxy/keyspace/database.h"
 #include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/session/all_shards.h"
 #include "proxy/session/call.h"
-#include "proxy/session/gather.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
-#include "proxy/txn/engine.h"
+#include "proxy/txn/scheduler.h"
 
 enum { TRIES_MAX = 20 };
 enum step { READ, WRITE, DELETE };

@@ -9,7 +9,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/request.h"
@@ -19,7 +19,7 @@
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/session/call.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 #include "proxy/upstream/upstream.h"
 
 static void start_node_call(struct kw_str *frame, struct kw_worker *worker, const char *script, unsigned database,

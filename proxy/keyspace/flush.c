@@ -19,7 +19,7 @@
 #include "base/alloc.h"
 #include "base/hash.h"
 #include "base/resp/command.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/migration/slot_set.h"
 #include "cluster/redis_reply.h"
 #include "lua/rewrite/database_scripts.h"
@@ -29,7 +29,7 @@
 #include "proxy/keyspace/database.h"
 #include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/session/gather.h"
+#include "proxy/session/all_shards.h"
 #include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 

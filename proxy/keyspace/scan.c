@@ -13,11 +13,11 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/dialect.h"
 #include "base/hash.h"
 #include "base/resp/command.h"
+#include "base/server_dialect.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"

@@ -12,13 +12,13 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
-#include "cluster/nodes/round.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/nodes/primaries_broadcast.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/topology.h"
 #include "lua/library/library.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 #define LIBRARY KW_NAMES_LIBRARY
 

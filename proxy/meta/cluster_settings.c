@@ -13,7 +13,7 @@
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/redis_reply.h"
 #include "meta/locks/prefix/state/emulation.h"
 

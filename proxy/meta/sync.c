@@ -22,7 +22,7 @@
 #include "cluster/discovery/discovery.h"
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
 #include "meta/locks/prefix/state/emulation.h"

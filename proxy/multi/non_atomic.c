@@ -6,12 +6,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/resp/request.h"
-#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/key_name_positions.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
-#include "proxy/session/intake.h"
+#include "proxy/session/input.h"
 
 struct kw_non_atomic {
     struct kw_session *session;               /* borrowed */

@@ -7,8 +7,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/session/all_shards.h"
 #include "proxy/session/call.h"
-#include "proxy/session/gather.h"
 
 static enum kw_topic_kind kind_of(const struct kw_command *cmd) {
     switch (cmd->serving->handler) {

@@ -15,7 +15,7 @@
 #include "base/resp/command.h"
 #include "base/resp/cursor.h"
 #include "base/resp/reader.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "lua/scripts/event_markers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

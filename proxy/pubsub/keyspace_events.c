@@ -10,7 +10,7 @@
 #include "base/resp/cursor.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "lua/scripts/event_markers.h"
 
 /*

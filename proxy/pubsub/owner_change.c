@@ -4,7 +4,8 @@
  * earlier messages on the bus. If the old node has failed or gets no markers, they continue without it.
  *
  * Publishers: a message for the new owner could overtake those that are still on the bus, and the old owner's
- * announcement of its subscribers (module/channels.c). A barrier holds it until a marker has made the same trip.
+ * announcement of its subscribers (module/subscriber_counts.c). A barrier holds it until a marker has made the same
+ * trip.
  *
  * Subscribers: the worker subscribes on both nodes, and delivers the old node's messages until both streams have had
  * the same ones. It detects that by summing their hashes from a marker on, which the new node publishes. A message that

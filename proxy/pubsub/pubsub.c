@@ -21,7 +21,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 enum { EARLY_MAX = 1024 * 1024 };      /* bytes of messages that wait for the reply to SUBSCRIBE */
 enum { RETIRED_US = 5 * 1000 * 1000 }; /* as long as the event filter can hold a notification */

@@ -4,7 +4,7 @@
  *
  *   client -- membership -- topic -- source -- feed -- node
  *
- * Channels and patterns use a home node, which depends on 'channels-spread' (see lanes.c). Messages are
+ * Channels and patterns use a home node, which depends on 'channels-spread' (see channel_routing.c). Messages are
  * published there too, so ordering and receiver counts match a single Redis server. A name that may match keyspace
  * notifications is subscribed on every primary, because nodes do not forward those. A shard channel uses the owner of
  * its slot. After a failover, a slot migration or a lost connection, the worker resubscribes before it drops the old

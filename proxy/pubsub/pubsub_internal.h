@@ -1,4 +1,4 @@
-/* Private state shared by pubsub.c (clients), topic.c, lanes.c and owner_change.c (placement), and feed.c
+/* Private state shared by pubsub.c (clients), topic.c, channel_routing.c and owner_change.c (placement), and feed.c
  * (connections). */
 #ifndef KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 #define KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
@@ -56,9 +56,9 @@ struct kw_topic {
     struct kw_table_node node;
     struct kw_pubsub *pubsub;
     enum kw_topic_kind kind;
-    int slot;                   /* for KW_TOPIC_SHARD, otherwise -1 */
-    bool everywhere;            /* may match keyspace notifications, so it needs every primary */
-    bool is_carrier;            /* a shard channel that carries the messages of a channel or pattern; see lanes.c */
+    int slot;        /* for KW_TOPIC_SHARD, otherwise -1 */
+    bool everywhere; /* may match keyspace notifications, so it needs every primary */
+    bool is_carrier; /* a shard channel that carries the messages of a channel or pattern; see channel_routing.c */
     struct kw_lane_range lanes; /* empty for KW_TOPIC_SHARD */
     LIST_HEAD(, kw_membership) members;
     unsigned weight;           /* members that are not companions */
@@ -189,7 +189,7 @@ bool kw_feed_holds_before(const struct kw_feed *feed, uint64_t markers);
 /* Closes feeds that have failed, or that no source uses. */
 void kw_feed_tick(struct kw_pubsub *pubsub);
 
-/* ---- lanes.c */
+/* ---- channel_routing.c */
 /* Returns to a single lane if the mode allows it, and no topic uses the others. */
 void kw_lanes_merge(struct kw_pubsub *pubsub);
 unsigned kw_lane_of(const struct kw_worker *worker, struct kw_arg channel);

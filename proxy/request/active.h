@@ -24,7 +24,7 @@ void kw_dispatch_unpark(struct kw_request *req);
 /* Removes the request from pipeline->active, which may unblock later ones for its slot. */
 void kw_dispatch_remove(struct kw_request *req);
 
-/* Marks the client's requests as outdated, and makes its next command wait for them. See families/replay.h. */
+/* Marks the client's requests as outdated, and makes its next command wait for them. See families/remap_requests.h. */
 void kw_dispatch_mark_outdated(struct kw_pipeline *pipeline);
 /* Withdraws an outdated request that has not run. It is parked, or has never been in pipeline->active. */
 void kw_dispatch_withdraw(struct kw_request *req);

@@ -14,12 +14,12 @@
 #include "base/resp/command.h"
 #include "base/resp/cursor.h"
 #include "base/str.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/requeue.h"
+#include "proxy/request/undelivered_pops.h"
 #include "proxy/upstream/upstream.h"
 
 enum { UNRESPONSIVE_US = 500 * 1000 };

@@ -1,6 +1,6 @@
 /*
- * Completes requests and emits their replies in order. release.h handles requests whose client has disconnected. Worker
- * thread only.
+ * Completes requests and emits their replies in order. disconnect.h handles requests whose client has disconnected.
+ * Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_COMPLETE_H
 #define KW_PROXY_REQUEST_COMPLETE_H

@@ -8,7 +8,7 @@
 
 #include "base/base.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/request/blocking.h"

@@ -8,7 +8,7 @@
 
 #include "base/base.h"
 #include "cluster/catalog/node_user_permissions.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"

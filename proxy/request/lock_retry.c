@@ -6,7 +6,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/nodes/lock_module.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
@@ -23,7 +23,7 @@
 
 enum {
     RECENT_US = 500 * 1000,
-    PARKED_US = 1000 * 1000,     /* several sweeps; see proxy/txn/engine.c */
+    PARKED_US = 1000 * 1000,     /* several sweeps; see proxy/txn/scheduler.c */
     PARKED_WAIT_US = 100 * 1000, /* in a parked slot, for the locks of other transactions */
 };
 

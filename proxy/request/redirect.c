@@ -12,7 +12,7 @@
 #include "base/base.h"
 #include "base/module_version.h"
 #include "base/resp/reader.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "lua/registry/calls.h"
 #include "proxy/core/features.h"
 #include "proxy/core/server.h"

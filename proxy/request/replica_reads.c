@@ -6,7 +6,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 #include "proxy/upstream/upstream.h"
 
 /* ---- Round-trip times */

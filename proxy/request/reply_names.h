@@ -1,6 +1,6 @@
 /*
- * Maps stored key names in replies back to the client's names (see cluster/keyspace/namespace.h). Only requests with
- * KW_REQF_NAMES are examined. Worker thread only.
+ * Maps stored key names in replies back to the client's names (see cluster/keyspace/numbered_databases.h). Only
+ * requests with KW_REQF_NAMES are examined. Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_REPLY_NAMES_H
 #define KW_PROXY_REQUEST_REPLY_NAMES_H

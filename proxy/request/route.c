@@ -9,7 +9,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/function_repair.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 #include "proxy/upstream/upstream.h"
 
 /* Returns true if a replica may serve the request. A read that a replica has rejected goes to the primary. */

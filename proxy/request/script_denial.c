@@ -11,8 +11,8 @@
 
 #include "base/digest.h"
 #include "cluster/catalog/node_user_permissions.h"
+#include "lua/client_scripts/script.h"
 #include "lua/rewrite/acl_preamble.h"
-#include "lua/script/script.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/redirect.h"

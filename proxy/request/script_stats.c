@@ -1,6 +1,6 @@
 /*
- * Counts script and function calls for KEYWAY SCRIPTS (lua/script/stats.h), and logs slow ones. A call is timed from
- * send to reply, which includes the network and any queuing on the node.
+ * Counts script and function calls for KEYWAY SCRIPTS (lua/client_scripts/stats.h), and logs slow ones. A call is timed
+ * from send to reply, which includes the network and any queuing on the node.
  */
 
 #include <string.h>
@@ -10,8 +10,8 @@
 #include "base/log.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
-#include "cluster/keyspace/namespace.h"
-#include "lua/script/script.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "lua/client_scripts/script.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"

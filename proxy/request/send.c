@@ -13,7 +13,7 @@
 #include "base/error.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"

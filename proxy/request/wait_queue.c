@@ -25,7 +25,7 @@
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "base/table.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"

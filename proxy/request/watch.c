@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/resp/reader.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/upstream/upstream.h"

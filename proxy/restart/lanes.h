@@ -1,6 +1,7 @@
 /*
- * Moves clients between the workers of two processes. A lane is a channel from a worker of the old process (send.c) to
- * a worker of the new one (receive.c). A process can do both at once if it is restarted again soon.
+ * Moves clients between the workers of two processes. A lane is a channel from a worker of the old process
+ * (send_clients.c) to a worker of the new one (receive_clients.c). A process can do both at once if it is restarted
+ * again soon.
  */
 #ifndef KW_PROXY_RESTART_LANES_H
 #define KW_PROXY_RESTART_LANES_H

@@ -29,7 +29,7 @@
 #include "proxy/request/async.h"
 #include "proxy/restart/format.h"
 #include "proxy/restart/lanes.h"
-#include "proxy/restart/request.h"
+#include "proxy/restart/upgrade_command.h"
 
 enum { POLL_MS = 5, STALL_US = 5 * 1000 * 1000, WORKERS_MAX = 1024, ERRORS_BYTES = 4096 };
 enum { SKIPPED_CLIENT_IDS = 1 << 24 }; /* after a failure: more than the new process can have assigned */
@@ -39,7 +39,7 @@ enum state { IDLE, STARTING, MOVING, COMMITTING, COMMITTED, RETIRED, ABORTING };
 /* Who waits for the result. After a plain SIGUSR2, nobody does. */
 struct requester {
     struct kw_job *job; /* owned until it is returned; NULL: none */
-    int fd;             /* owned; see request.h; -1: none */
+    int fd;             /* owned; see upgrade_command.h; -1: none */
 };
 
 /* The new process. */

@@ -8,18 +8,18 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "lua/client_scripts/script.h"
+#include "lua/client_scripts/shebang.h"
 #include "lua/registry/scripts.h"
-#include "lua/script/script.h"
-#include "lua/script/shebang.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/scripting/scripting.h"
+#include "proxy/session/all_shards.h"
 #include "proxy/session/call.h"
-#include "proxy/session/gather.h"
-#include "proxy/txn/engine.h"
+#include "proxy/txn/scheduler.h"
 #include "proxy/upstream/long_scripts.h"
 #include "proxy/upstream/upstream.h"
 
@@ -187,7 +187,7 @@ void kw_cmd_function_stats(struct kw_command_call *call) {
 
 /*
  * KEYWAY SCRIPTS: lists the scripts and functions called through this proxy, sorted by total time. It merges the
- * per-worker counters (lua/script/stats.h).
+ * per-worker counters (lua/client_scripts/stats.h).
  */
 
 enum { DEFAULT_LIMIT = 50, SHARDS_MAX = 64 };

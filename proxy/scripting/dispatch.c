@@ -1,8 +1,8 @@
 /* The stage that scripting commands pass before they are planned, and the BUSY error while a script is overdue. */
-#include "base/dialect.h"
-#include "cluster/keyspace/rules.h"
+#include "base/server_dialect.h"
+#include "cluster/keyspace/key_name_positions.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/admit.h"
+#include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/run.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/scripting/scripting.h"

@@ -22,7 +22,7 @@
 #include "base/hash.h"
 #include "base/net/address.h"
 #include "proxy/sentinel/internal.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 enum { CONFLICTS_MAX = 16, CONFLICTS_WINDOW_MS = 10 * 1000 };
 

@@ -14,7 +14,7 @@
 #include "base/record.h"
 #include "proxy/admin/status.h"
 #include "proxy/sentinel/internal.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 enum {
     POLL_MS = 250,

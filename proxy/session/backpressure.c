@@ -12,7 +12,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/watch.h"
-#include "proxy/session/intake.h"
+#include "proxy/session/input.h"
 #include "proxy/session/session.h"
 
 enum { INFLIGHT_MAX = 1024 }; /* requests of one client; further ones wait */

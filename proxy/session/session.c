@@ -1,5 +1,5 @@
 /*
- * Accepts, reads, writes and closes client connections. intake.c parses the input, and backpressure.c applies
+ * Accepts, reads, writes and closes client connections. input.c parses the input, and backpressure.c applies
  * backpressure. kw_session_close() drops outstanding replies, while a half-close delivers them first. The close
  * callback frees the session.
  */
@@ -17,7 +17,7 @@
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/resp/reader.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -25,11 +25,11 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/blocking_cancel.h"
 #include "proxy/request/blocking_order.h"
-#include "proxy/request/release.h"
+#include "proxy/request/disconnect.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/backpressure.h"
-#include "proxy/session/intake.h"
+#include "proxy/session/input.h"
 #include "proxy/session/pop_delivery.h"
 #include "proxy/session/transaction.h"
 #include "proxy/upstream/upstream.h"

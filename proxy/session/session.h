@@ -191,7 +191,7 @@ static inline int kw_session_resp(const struct kw_session *session) {
 /* Adds the worker's counters, and its current clients, requests and links, to `sum`. */
 void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker);
 
-/* Input parsing (intake.c). */
+/* Input parsing (input.c). */
 void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t off, size_t len);
 void kw_intake_resume(struct kw_session *session);
 void kw_intake_free(struct kw_session *session);

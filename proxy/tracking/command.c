@@ -6,7 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"

@@ -10,7 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/hash.h"
-#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/key_name_positions.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/session.h"

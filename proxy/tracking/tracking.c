@@ -6,7 +6,7 @@
 
 #include "base/alloc.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"

@@ -22,7 +22,7 @@
 #include "base/random.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/txn/blocking_xread.h"
 #include "meta/client/meta_frame.h"
 #include "proxy/core/pipeline.h"

@@ -40,7 +40,7 @@ struct kw_txn_wait_spec {
     struct kw_streams *streams; /* for XREAD and XREADGROUP, otherwise NULL; the wait takes ownership */
 };
 
-/* Starts a cross-slot command if it blocks (blocking_command.c). Otherwise, returns false. */
+/* Starts a cross-slot command if it blocks (blocking_parse.c). Otherwise, returns false. */
 bool kw_cross_slot_try_block(const struct kw_call *call);
 
 /* Completes `client`, which has KW_REQF_ASYNC and a frame, when there is data or on timeout. Copies `spec`. */

@@ -1,5 +1,5 @@
 /*
- * Turns a client's commands into cross-slot transactions (proxy/txn/engine.h). Functions that
+ * Turns a client's commands into cross-slot transactions (proxy/txn/scheduler.h). Functions that
  * start a transaction require the client's earlier requests to be complete, and hold back later ones. Call them on the
  * worker's thread.
  */

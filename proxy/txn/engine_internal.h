@@ -8,7 +8,7 @@
 
 #include "cluster/slot.h"
 #include "proxy/core/request.h"
-#include "proxy/txn/engine.h"
+#include "proxy/txn/scheduler.h"
 #include "proxy/upstream/internal.h"
 
 enum { KW_TXN_QUEUE_BUCKETS = 16384 };
@@ -77,7 +77,7 @@ struct kw_txn_engine {
     uint64_t sweep_us;          /* when recovery last queried the nodes */
     unsigned sweeps;            /* how often it has */
 
-    /* advice.c */
+    /* key_sampling.c */
     struct kw_txn_partner {
         uint16_t anchor;
         bool has_queue; /* a key of one that the leader may learn */
@@ -102,7 +102,7 @@ void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_co
 /* Queues a step on the link. Returns false if out of memory. */
 bool kw_txn_send_step(struct kw_link *link, const struct kw_txn_call *call, struct kw_internal_call *own);
 
-/* replication.c: returns how many of a primary's replicas a step must wait for. */
+/* replica_wait.c: returns how many of a primary's replicas a step must wait for. */
 unsigned kw_txn_awaited_replicas(const struct kw_node *node);
 /* Completes a step that was just queued on the link once those replicas have its writes, or as lost if in doubt. */
 void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *link);
@@ -113,7 +113,7 @@ void kw_txn_replication_flush(struct kw_txn_engine *engine);
 void kw_txn_run_wake(struct kw_txn_run *run);
 struct kw_txn_time kw_txn_now(struct kw_worker *worker);
 
-/* advice.c: records which keys and slots a finished transaction has used together. */
+/* key_sampling.c: records which keys and slots a finished transaction has used together. */
 void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,
                             const struct kw_txn_summary *summary, uint64_t elapsed_us);
 

@@ -3,7 +3,7 @@
  * iteration, so that no coordinator runs inside a link's read handler and many steps share one write.
  *
  * A step that must be replicated uses a separate kind of link, because the WAIT that follows it blocks the link (see
- * replication.c).
+ * replica_wait.c).
  */
 #include <string.h>
 

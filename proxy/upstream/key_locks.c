@@ -15,7 +15,7 @@
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 #include "proxy/upstream/link.h"
 
 enum {

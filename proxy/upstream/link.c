@@ -16,7 +16,7 @@
 #include "base/log.h"
 #include "base/resp/reader.h"
 #include "base/sm.h"
-#include "base/tls/tls.h"
+#include "base/tls/certificates.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"

@@ -4,7 +4,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/resp/reader.h"
-#include "lua/script/script.h"
+#include "lua/client_scripts/script.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

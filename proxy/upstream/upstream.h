@@ -43,7 +43,7 @@ enum kw_link_kind {
     KW_LINK_ADMIN3,
     KW_LINK_DURABLE, /* for durable writes; see replica_acks.h */
     KW_LINK_DURABLE3,
-    KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/replication.c */
+    KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/replica_wait.c */
     KW_LINK_TXN3,
     KW_LINK_SHARED_KINDS,
     KW_LINK_PRIVATE = KW_LINK_SHARED_KINDS, /* for one client at a time */
@@ -105,7 +105,7 @@ struct kw_node {
     bool failed;       /* it gets no requests, because the cluster or a failover considers it down */
     bool abandoned;    /* its replies are no longer awaited either */
     bool leaving;      /* a planned failover is replacing it; see topology.h */
-    bool replicas_lag; /* the last WAIT of a transaction has timed out; see txn/replication.c */
+    bool replicas_lag; /* the last WAIT of a transaction has timed out; see txn/replica_wait.c */
     struct kw_node_busy busy;
     struct kw_node_outage outage;
     struct kw_node_functions functions;
@@ -114,7 +114,7 @@ struct kw_node {
     uint64_t rejection_us;        /* when a lock last rejected a request; 0: never */
     uint64_t rejection_rtt_us;    /* the round trip time of that request */
     enum kw_sync sync;            /* a replica's place in the in-sync set */
-    uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/replication.c */
+    uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/replica_wait.c */
     unsigned failures;            /* consecutive failed connects */
     enum kw_client_user client_user;
     unsigned credentials_version; /* credentials version when client_user was set */
@@ -175,7 +175,7 @@ struct kw_link {
     struct kw_request *streaming;      /* borrowed; its bytes are still arriving from the client */
     uint64_t enqueued;                 /* total bytes ever queued */
     struct kw_request *rejected_setup; /* owned list of setup commands to resend to a busy node */
-    struct kw_reply_counts *counts;    /* owned; for the next reply with subscriber counts: see pubsub/publish.c */
+    struct kw_reply_counts *counts; /* owned; for the next reply with subscriber counts: see pubsub/count_replies.c */
     struct kw_confirm confirm;
     struct kw_key_locks locks;
     struct kw_reply_scan scan;

@@ -17,7 +17,7 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/session/session.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 #include "proxy/upstream/upstream.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

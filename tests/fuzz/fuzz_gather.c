@@ -11,7 +11,7 @@
 #include "base/buffer.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
-#include "proxy/session/gather.h"
+#include "proxy/session/all_shards.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

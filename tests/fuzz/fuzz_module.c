@@ -22,16 +22,16 @@
 #include <string.h>
 
 #include "module/filter.h"
-#include "module/lease/fence.h"
+#include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
 #include "module/lib/resp.h"
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
 #include "module/server/pause.h"
-#include "module/txn/clients.h"
 #include "module/txn/key_locks.h"
-#include "module/txn/rejections.h"
+#include "module/txn/pending_commands.h"
+#include "module/txn/rejection_numbers.h"
 
 #define CHECK(condition)                                                                                               \
     do {                                                                                                               \

@@ -10,7 +10,7 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "meta/machine/machine.h"
-#include "meta/state/requests.h"
+#include "meta/state/request_deduplication.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"

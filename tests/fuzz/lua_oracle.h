@@ -1,5 +1,5 @@
 /*
- * Checks lua/script/tokens.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by
+ * Checks lua/client_scripts/tokens.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by
  * unit/lua/test_keyspace_preamble.c.
  *
  * A text is written again from its tokens, without comments and with the same line breaks. Both must compile to the
@@ -18,10 +18,10 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "lua/client_scripts/key_analysis.h"
+#include "lua/client_scripts/tokens.h"
 #include "lua/rewrite/keyspace_preamble.h"
-#include "lua/script/parse.h"
-#include "lua/script/tokens.h"
 
 static int append_bytecode(lua_State *lua, const void *bytes, size_t len, void *out) {
     (void)lua;

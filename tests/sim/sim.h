@@ -17,7 +17,7 @@
 #include <stdint.h>
 
 #include "base/base.h"
-#include "raft/guard.h"
+#include "raft/libraft_workarounds.h"
 
 enum { SIM_SERVERS_MAX = 5, SIM_MS = 1000 }; /* virtual time is in microseconds */
 

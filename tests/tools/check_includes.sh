@@ -15,10 +15,9 @@ base/resp
 module/server/api
 module/lib
 module/server
-module/script_access
 module/lease
 module/txn
-module/families module/migration module/channels module/queues module/startup
+module/families module/migration module/subscriber_counts module/blocked_client_order module/startup_settings_check
 module/script_key_names
 module/filter
 module
@@ -39,7 +38,7 @@ cluster/failover cluster/migration
 cluster/txn
 lua/scripts
 lua/registry lua/library
-lua/script
+lua/client_scripts
 lua/rewrite
 raft/pages
 raft

@@ -4,7 +4,7 @@
 --
 -- ARGV[1]  deadline
 -- ARGV[2]  the run ID that the node must still have
--- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (meta/failover/handover.h)
+-- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (meta/failover/migration_handover.h)
 -- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES": the highest known epoch, the shard's slots, and the slots of other shards
 --#include ../deadline
 

@@ -1,4 +1,4 @@
--- Runs one function of a library as a script. See lua/script/functions.h.
+-- Runs one function of a library as a script. See lua/client_scripts/functions.h.
 --
 -- txn/errors.lua finds the function's name in the minified text, after the declaration of `kw_called`. The library's code
 -- can see that variable and `kw_loaded`, so they must not get short names.

@@ -1,7 +1,7 @@
 /*
  * Declarations shared by the lock files:
  *   lock.c   encoding and applying requests
- *   queue.c  holder lists, wait queues and provisional grants
+ *   wait_queue.c  holder lists, wait queues and provisional grants
  *   store.c  storage of locks, claims and sessions, and snapshot validation
  */
 #ifndef KW_META_LOCKS_STATE_INTERNAL_H
@@ -25,7 +25,7 @@ void kw_lock_session_write(struct kw_meta_state *state, uint64_t id, const struc
 /* Deletes a claim or a session that must exist. */
 void kw_lock_delete_record(struct kw_meta_state *state, enum kw_meta_table table, uint64_t id);
 
-/* ---- queue.c */
+/* ---- wait_queue.c */
 /* Returns true if a new claim can be granted immediately: the queue is empty and the holders are compatible. */
 bool kw_lock_is_free(const struct kw_lock *lock, uint64_t kind, uint64_t limit);
 /* Adds a new claim to the holders if it has a token, and otherwise to the end of the queue. */

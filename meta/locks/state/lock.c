@@ -6,13 +6,13 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "meta/locks/state/internal.h"
-#include "meta/state/numbers.h"
+#include "meta/state/varint_fields.h"
 #include "raft/pages/bytes.h"
 
 /*
  * ---- encoding
- * The value of a LOCK record: the numeric fields (numbers.h), u8 name count, u8 end count, u8 owner length, owner; per
- * name, u16 length and name; per end, u8 session, u64 ID, u64 version.
+ * The value of a LOCK record: the numeric fields (varint_fields.h), u8 name count, u8 end count, u8 owner length,
+ * owner; per name, u16 length and name; per end, u8 session, u64 ID, u64 version.
  */
 
 #define AT(member) offsetof(struct kw_lock_request, member)

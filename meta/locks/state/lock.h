@@ -8,8 +8,8 @@
  *
  * The fencing token of a grant is the state's version at that moment, so tokens always increase.
  *
- * The state has no clock. The lease tracker (meta/locks/leases.h) receives an event for each claim and expires it with
- * an END record. That record carries the last version that the tracker saw, so a concurrent renewal wins.
+ * The state has no clock. The lease tracker (meta/locks/lease_expiry.h) receives an event for each claim and expires it
+ * with an END record. That record carries the last version that the tracker saw, so a concurrent renewal wins.
  *
  * An *attempt* is one transmission of an ACQUIRE by a client; a retry with the same request ID is another attempt. A
  * grant is *provisional* while only the attempt that created it can know of it. Every other request that reveals the

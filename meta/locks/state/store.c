@@ -12,7 +12,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "meta/locks/state/internal.h"
-#include "meta/state/numbers.h"
+#include "meta/state/varint_fields.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
 

@@ -272,8 +272,7 @@ class FillingShard(QueueTest):
                 self.assertEqual(self.c.pipeline([("HSET", next(names), "data", "x" * 10000) for _ in range(50)]), [1] * 50)
 
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "advise")  # it applies only to new families
-        grow_to(75)
-        wait_until(lambda: "bull:q5" not in self.families(), LEARN_S, "the family to be distributed")
+        wait_until(lambda: grow_to(75) or "bull:q5" not in self.families(), LEARN_S, "the family to be distributed")
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "auto")
         self.assertIn("'bull:q5', which was filling its shard", self.events())
         wait_until(lambda: self.advice()["bull:q5:*"]["reason"].startswith("Keyway has not moved the keys"), LEARN_S, "a refusal")

@@ -1,4 +1,4 @@
-"""A script that walks keys on several shards behaves as on one plain server, and takes few hops (module/txn/loops.c)."""
+"""A script that walks keys on several shards behaves as on one plain server, and takes few hops (module/txn/loop_prefetch.c)."""
 
 import random
 

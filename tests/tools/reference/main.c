@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "meta/settings/settings.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 #include "tests/tools/reference/reference.h"
 
 static void print_directives(struct kw_config *cfg, const struct kw_config_topic *topics) {

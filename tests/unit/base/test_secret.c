@@ -12,7 +12,7 @@
 #include "base/secret.h"
 #include "cluster/catalog/command.h"
 #include "meta/settings/settings.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 static void assert_agrees(const struct kw_config_row *rows, size_t count) {
     for (size_t i = 0; i < count; i++) {

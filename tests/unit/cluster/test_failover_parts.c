@@ -12,7 +12,7 @@
 #include <string.h>
 
 #include "cluster/failover/in_sync.h"
-#include "cluster/failover/loss.h"
+#include "cluster/failover/lost_writes_estimate.h"
 #include "cluster/failover/operation.h"
 #include "cluster/failover/plan.h"
 #include "cluster/nodes/node_info.h"
@@ -252,7 +252,7 @@ static void test_later_patches_of_tested_releases_count(void **state) {
     }
 }
 
-/* ---- loss.h */
+/* ---- lost_writes_estimate.h */
 
 #define OLD       "313bf14303e61ed8997211cada1d87204d46d46d"
 #define NEW       "f6c5d0d1a1ce1b7f4c2dfd7c5ba3c2d9a1b0c3d4"

@@ -7,6 +7,7 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include <cmocka.h>
@@ -16,9 +17,9 @@
 #include "base/alloc.h"
 #include "base/glob.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "lua/client_scripts/key_analysis.h"
 #include "lua/rewrite/keyspace_preamble.h"
-#include "lua/script/parse.h"
 
 static struct kw_families *parse_families(const char *lines) {
     char reason[160] = "";

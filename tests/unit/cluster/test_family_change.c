@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-#include "base/key_patterns.h"
+#include "base/family_patterns.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_change.h"
 

@@ -256,7 +256,7 @@ static bool has_claimed(void) {
     return primary_of(TARGET)->owns[kw_slot_set_next(&world.op.window, 0)];
 }
 
-/* See meta/failover/handover.h: the source's replica is not promoted until it knows of the new owner. */
+/* See meta/failover/migration_handover.h: the source's replica is not promoted until it knows of the new owner. */
 static bool may_promote(int shard) {
     if (world.now_ms - world.shards[shard].dead_ms < FAILOVER_MS) return false;
     return shard == TARGET || world.op.step != KW_MIGRATION_CLAIM || has_claimed();

@@ -9,8 +9,8 @@
 
 #include <cmocka.h>
 
-#include "cluster/keyspace/namespace.h"
-#include "cluster/keyspace/rules.h"
+#include "cluster/keyspace/key_name_positions.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
 
 /* Deliberately duplicated here, because changing a tag would orphan the stored keys. */

@@ -7,9 +7,9 @@
 
 #include <cmocka.h>
 
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "lua/client_scripts/tokens.h"
 #include "lua/rewrite/keyspace_preamble.h"
-#include "lua/script/tokens.h"
 #include "tests/fuzz/lua_oracle.h"
 
 /* In these scripts, "@" marks where the rule is passed. */

@@ -13,7 +13,7 @@
 #include "base/base.h"
 #include "base/resp/command.h"
 #include "base/str.h"
-#include "lua/script/parse.h"
+#include "lua/client_scripts/key_analysis.h"
 
 enum { UNKNOWN = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_USE_AFTER_DELETE, ANYTHING = UNKNOWN | KW_SCRIPT_NODE_WIDE };
 

@@ -9,9 +9,9 @@
 #include <cmocka.h>
 
 #include "base/base.h"
+#include "lua/client_scripts/script.h"
+#include "lua/client_scripts/shebang.h"
 #include "lua/registry/scripts.h"
-#include "lua/script/script.h"
-#include "lua/script/shebang.h"
 
 enum { MANY = 5000 };
 

@@ -10,7 +10,7 @@
 #include "base/base.h"
 #include "cluster/acl/users.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "lua/rewrite/plan.h"
 
 enum { NONE, KEYS, MODULE, LUA };

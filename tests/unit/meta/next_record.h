@@ -11,7 +11,7 @@
 
 #include "base/str.h"
 #include "meta/machine/machine.h"
-#include "meta/state/level.h"
+#include "meta/state/format_level.h"
 #include "meta/state/record.h"
 #include "meta/state/state.h"
 

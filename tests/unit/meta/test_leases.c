@@ -17,7 +17,7 @@
 #include "base/str.h"
 #include "meta/api/api_internal.h"
 #include "meta/locks/commands.h"
-#include "meta/locks/leases.h"
+#include "meta/locks/lease_expiry.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/machine.h"
 #include "raft/node.h"

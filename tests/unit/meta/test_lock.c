@@ -18,7 +18,7 @@
 #include "base/error.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/machine.h"
-#include "meta/state/requests.h"
+#include "meta/state/request_deduplication.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"
 #include "tests/unit/meta/next_record.h"

@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "meta/machine/machine.h"
-#include "meta/state/requests.h"
+#include "meta/state/request_deduplication.h"
 #include "meta/state/slot_map_internal.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"

@@ -16,7 +16,7 @@
 #include "base/buffer.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
-#include "proxy/session/gather.h"
+#include "proxy/session/all_shards.h"
 
 static struct kw_pool *pool;
 

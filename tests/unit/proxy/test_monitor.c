@@ -19,7 +19,7 @@
 #include "proxy/commands/monitor.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/worker.h"
-#include "proxy/session/intake.h"
+#include "proxy/session/input.h"
 #include "proxy/session/session.h"
 
 enum { ARGS_MAX = 16 };

@@ -18,7 +18,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/pubsub/publish.h"
+#include "proxy/pubsub/count_replies.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/upstream/upstream.h"
 

@@ -19,7 +19,7 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/route.h"
 #include "proxy/request/slot_map.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 #include "proxy/tracking/internal.h"
 #include "proxy/upstream/upstream.h"
 

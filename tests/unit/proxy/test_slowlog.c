@@ -23,7 +23,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/session/session.h"
-#include "proxy/settings.h"
+#include "proxy/settings/settings.h"
 
 enum { NOW_US = 5000000, WALL_S = 1700000000, SLOW_US = 700 };
 

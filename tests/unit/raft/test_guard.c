@@ -12,7 +12,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "raft/guard.h"
+#include "raft/libraft_workarounds.h"
 
 /* The fixture. Records the most recent call of each kind. */
 static struct {

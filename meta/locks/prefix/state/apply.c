@@ -12,7 +12,7 @@
 #include "base/base.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/prefix/state/internal.h"
-#include "meta/state/numbers.h"
+#include "meta/state/varint_fields.h"
 #include "raft/pages/bytes.h"
 
 enum {

@@ -14,7 +14,7 @@
 #include <lua.h>
 #include <string.h>
 
-#include "lua/script/tokens.h"
+#include "lua/client_scripts/tokens.h"
 #include "meta/locks/prefix/state/internal.h"
 
 enum {

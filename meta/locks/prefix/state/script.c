@@ -14,8 +14,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/dialect.h"
 #include "base/digest.h"
+#include "base/server_dialect.h"
 #include "meta/locks/prefix/state/internal.h"
 
 enum {

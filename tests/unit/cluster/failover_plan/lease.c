@@ -1,6 +1,7 @@
 /*
- * The lease on the simulated nodes. The rule is the real one (module/lease/rule.c). This file stands in for the code
- * around it: the bus messages, KW.LEASE and INFO of module/lease/lease.c, and the fence of module/lease/fence.c.
+ * The lease on the simulated nodes. The rule is the real one (module/lease/validity.c). This file stands in for the
+ * code around it: the bus messages, KW.LEASE and INFO of module/lease/lease.c, and the fence of
+ * module/lease/stop_serving.c.
  */
 #include <string.h>
 

@@ -3,7 +3,7 @@
  * clock. Entries are committed in a single order. A partitioned leader learns late that it was deposed, and its pending
  * entries may or may not have been committed.
  *
- * The failure detector is copied from cluster/nodes/prober.c.
+ * The failure detector is copied from cluster/nodes/failure_detector.c.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -13,9 +13,9 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/str.h"
-#include "cluster/nodes/prober.h"
+#include "cluster/nodes/failure_detector.h"
 #include "meta/failover/failover.h"
-#include "meta/failover/reporter.h"
+#include "meta/failover/vote_sender.h"
 #include "meta/machine/machine.h"
 #include "meta/state/slot_map_internal.h"
 #include "raft/node.h"

@@ -14,7 +14,7 @@
 #include "base/base.h"
 #include "cluster/failover/plan.h"
 #include "meta/state/slot_map.h"
-#include "module/lease/rule.h"
+#include "module/lease/validity.h"
 
 enum { SHARDS_MAX = 4, NODES_MAX = 16, METAS = 3, PROXIES = 2, ITEMS_MAX = 1 << 15, NONE = -1, DOWN_AFTER_MS = 1000 };
 enum { BUSY_TIMEOUT_MS = 4000 /* shorter than the default, so that many faults outlast it */ };

@@ -1,0 +1,187 @@
+/* Decides which copy of a shard's data may serve: a replica, or a primary that has restarted. */
+#include "cluster/failover/promotion_candidates.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "cluster/failover/in_sync.h"
+#include "cluster/failover/witness.h"
+
+enum { ABSENT_MS = 2000 }; /* how long a restarted primary with all of its data waits for an unresponsive replica */
+
+/* ---- replicas */
+
+/* Such a replica may lack transactions, which a member never does. So the limit must be above that of a member. */
+bool kw_failover_allows_loss(long long max_loss_s, long long behind_ms) {
+    if (max_loss_s <= KW_SYNC_LOSS_S) return max_loss_s < 0;
+    return behind_ms >= 0 && behind_ms + KW_SYNC_LAG_MS <= max_loss_s * 1000;
+}
+
+static bool accepts_loss(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
+    bool is_intact = kw_witness_is_valid(replica->info) && !replica->info->diverged;
+    return is_forced(input) ||
+           (kw_failover_allows_loss(input->max_loss_s, is_intact ? replica->behind_ms : -1) && !is_planned(input));
+}
+
+enum lead { LEAD_NONE, LEAD_POSSIBLE, LEAD_CERTAIN };
+
+/* Compares the replica with a restarted primary whose append-only file lacked confirmed writes. */
+static enum lead find_lead_over_short_file(const struct kw_failover_input *input,
+                                           const struct kw_failover_node *replica) {
+    const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
+    bool running = kw_witness_is_valid(info), complete = info->aof_offset > 0;
+    bool ahead = !primary->aof_stale && (running ? info->offset : llabs(info->aof_offset)) > -primary->aof_offset;
+    if (replica->sync != KW_SYNC_IN) return ahead || (complete && input->durable) ? LEAD_POSSIBLE : LEAD_NONE;
+    if (!running && !complete && !ahead) return LEAD_NONE;
+    /* An operator may have removed a FLUSHALL from the primary's file. */
+    return !running && info->keys == 0 && primary->keys > 0 ? LEAD_POSSIBLE : LEAD_CERTAIN;
+}
+
+/* Returns whether the replica has writes that its primary lost in a restart. An append-only file stores no offset. */
+static enum lead find_lead(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
+    KW_ASSERT(replica->primary_index >= 0);
+    const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
+    const struct kw_replication_position *recovered = &input->nodes[replica->primary_index].recovered;
+    if (primary->loading) return LEAD_POSSIBLE;
+    if (info->keys > 0 && primary->keys == 0) return LEAD_CERTAIN;
+    if (info->diverged) return primary->aof_offset > 0 && !primary->aof_stale ? LEAD_NONE : LEAD_POSSIBLE;
+    bool member = replica->sync == KW_SYNC_IN;
+    enum lead lead = primary->aof_offset < 0 ? find_lead_over_short_file(input, replica) : LEAD_NONE;
+    if (lead != LEAD_NONE) return lead;
+    if (info->keys > 0 && primary->aof_stale) return LEAD_POSSIBLE;
+    if (strcmp(info->replid, primary->replid2) == 0) /* it has loaded a snapshot of the same history */
+        return info->offset >= primary->second_offset ? LEAD_CERTAIN : LEAD_NONE;
+    bool stale =
+        recovered->replid[0] && strcmp(info->replid, recovered->replid) == 0 && info->offset <= recovered->offset;
+    if ((stale || primary->aof_offset > 0) && !member) return LEAD_NONE;
+    if (kw_witness_is_valid(info)) return !primary->aof_enabled || input->durable ? LEAD_POSSIBLE : LEAD_NONE;
+    if (primary->aof_enabled || info->keys == 0) return LEAD_NONE;
+    if (!member) return LEAD_POSSIBLE;
+    if (info->aof_enabled) return LEAD_CERTAIN;
+    if (replica->history != kw_sync_history(info->replid)) return LEAD_NONE;
+    /* The primary's snapshot predates its promotion, unless the record is out of date. Offsets continue across one. */
+    return info->offset >= primary->second_offset ? LEAD_CERTAIN : LEAD_POSSIBLE;
+}
+
+/*
+ * A member that has restarted has only what it saved. That is enough if its primary has restarted with less. A
+ * restarted primary may also have all of its data, so a failover that accepts a loss waives these checks only for a
+ * replica that is known to have more, or that the operator has specified.
+ */
+static const char *check_membership(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+    const struct kw_node_info *info = node->info;
+    bool restarted = input->nodes[node->primary_index].restarted;
+    enum lead lead = restarted ? find_lead(input, node) : LEAD_NONE;
+    if (accepts_loss(input, node) && (!restarted || lead == LEAD_CERTAIN)) return NULL;
+    if (is_forced(input) && strcmp(input->op->to, node->id) == 0) return NULL;
+    if (info->diverged) return "its replicas have rejected writes of their primary, and lack them";
+    if (lead == LEAD_POSSIBLE && (node->sync != KW_SYNC_IN || !kw_witness_is_valid(info)))
+        return "the data of a replica may be newer or older than what the primary has loaded";
+    if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose writes of any age";
+    if (info->offset + 1 < node->owed_offset)
+        return "its replica has fallen behind, and may lack more than 2 seconds of writes";
+    if (!kw_witness_is_valid(info))
+        return lead == LEAD_CERTAIN ? NULL : "its in-sync replicas have restarted, and may have lost data";
+    bool same = node->history == kw_sync_history(info->replid) || node->history == kw_sync_history(info->replid2);
+    return same ? NULL : "its replicas have copied another node";
+}
+
+const char *kw_candidate_check(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+    const struct kw_node_info *info = node->info;
+    if (!info || !kw_node_info_is_replica(info) || node->primary_index < 0)
+        return "its replicas do not report the replica role";
+    if (node->restricted) return "its nodes deny commands that a safe failover needs";
+    if (node->needs_module && !info->has_module) {
+        return "its replicas have not loaded the Keyway module and would ignore cross-slot locks (add 'loadmodule' for "
+               "keyway.so to their configuration and restart them)";
+    }
+    if (info->lease_unsaved && is_planned(input)) return "its replicas cannot update their lease files";
+    if (info->priority == 0) return "its replicas have replica-priority 0";
+    if (info->syncing || info->loading) return "its replicas are still loading data";
+    const struct kw_failover_node *primary = &input->nodes[node->primary_index];
+    bool abandons_data = is_forced(input) && primary->health != KW_HEALTH_UP && !primary->restarted;
+    if (!kw_witness_is_valid(info) && info->keys == 0 && llabs(info->aof_offset) <= 1 && !abandons_data)
+        return "its replicas have never been in sync";
+    /* The replica of a full cache is always near its limit, on either side. */
+    bool too_small = info->maxmemory && info->used_memory - info->maxmemory > info->maxmemory / 4;
+    if (too_small && !info->never_evicts && !accepts_loss(input, node))
+        return "its replicas exceed their maxmemory and would evict keys if promoted";
+    return check_membership(input, node);
+}
+
+/*
+ * The other replicas can follow an older release, but may reject the writes of a newer one. That comes first in a
+ * planned failover, which waits for its replica to catch up.
+ */
+bool kw_candidate_is_better(const struct kw_failover_input *input, const struct kw_failover_node *one,
+                            const struct kw_failover_node *than) {
+    long newer_by = kw_node_info_release(one->info) - kw_node_info_release(than->info);
+    if (!one->info->diverged != !than->info->diverged) return than->info->diverged;
+    if (newer_by && is_planned(input)) return newer_by < 0;
+    bool covers = kw_witness_covers(one, than);
+    if (covers != kw_witness_covers(than, one)) return covers;
+    if (one->info->offset != than->info->offset) return one->info->offset > than->info->offset;
+    if (newer_by) return newer_by < 0;
+    if (one->info->lease_unsaved != than->info->lease_unsaved) return than->info->lease_unsaved;
+    if (one->info->aof_rewriting != than->info->aof_rewriting) return than->info->aof_rewriting;
+    return one->info->priority < than->info->priority;
+}
+
+/* ---- restarted primaries */
+
+bool kw_candidate_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary) {
+    if (!primary->aof_enabled || primary->aof_stale || primary->aof_offset < 0) return false;
+    return primary->aof_offset > 0 || (primary->keys > 0 && !input->durable);
+}
+
+/* A replica that is merely busy still has what a power failure may have cost its primary, so it is worth the wait. */
+static bool may_serve_without(const struct kw_failover_input *input, const struct kw_node_info *primary,
+                              const struct kw_failover_node *replica) {
+    return kw_candidate_has_its_data(input, primary) && (primary->aof_offset > 0 || !replica->was_busy);
+}
+
+/*
+ * Returns true if the restarted primary must wait for this replica, or be replaced by it. A replica outside the in-sync
+ * set counts too if it can have confirmed a durable write, or if the primary has no up-to-date append-only file.
+ */
+static bool outranks(const struct kw_failover_input *input, const struct kw_failover_node *replica,
+                     const struct kw_failover_node *primary) {
+    const struct kw_node_info *own = primary->info, *info = replica->info;
+    bool member = replica->sync == KW_SYNC_IN, needed = member || input->durable;
+    bool lost_data = own->keys == 0 || own->aof_stale, in_doubt = lost_data || !own->aof_enabled;
+    bool any_loss = input->max_loss_s < 0;
+    if (replica->health == KW_HEALTH_GONE) {
+        if (replica->volatile_only) return false;
+        if (needed && own->aof_offset < 0) return true;
+        return !replica->was_empty && (needed ? in_doubt : lost_data && !any_loss);
+    }
+    if (replica->health == KW_HEALTH_UNRESPONSIVE) { /* it may still have its data in memory */
+        uint64_t since_ms = replica->health_ms > primary->health_ms ? replica->health_ms : primary->health_ms;
+        if (input->now_ms - since_ms >= ABSENT_MS && may_serve_without(input, own, replica)) return false;
+        return needed || (in_doubt && !any_loss);
+    }
+    if (!info || info->loading || replica->info_ms < primary->health_ms) return needed || in_doubt;
+    if (!kw_node_info_is_replica(info)) return member || (info->keys > 0 && lost_data);
+    enum lead lead = find_lead(input, replica);
+    if (!needed) return lead == LEAD_CERTAIN || (lead == LEAD_POSSIBLE && !any_loss);
+    /* A complete file has every confirmed write, so it beats a replica that has fallen behind or lacks witnesses. */
+    if (input->durable && lead == LEAD_POSSIBLE && member && own->aof_offset > 0 && !in_doubt)
+        return info->offset + 1 >= replica->owed_offset &&
+               kw_witness_has_quorum(input, (unsigned)replica->primary_index, (unsigned)(replica - input->nodes), 0);
+    return lead != LEAD_NONE || (!input->paused && !input->durable && !kw_candidate_check(input, replica));
+}
+
+/*
+ * The primary of an empty shard is not replaced. The decision to keep a primary is final, because it empties the
+ * in-sync set. The primary's keys can still expire or leave with their slots, and no replica could then replace it.
+ */
+bool kw_failover_may_keep(const struct kw_failover_input *input, unsigned primary) {
+    KW_ASSERT(primary < input->count);
+    const struct kw_failover_node *node = &input->nodes[primary];
+    if (node->kept) return true;
+    for (unsigned i = 0; i < input->count && is_primary(input, primary); i++) {
+        if (i != primary && input->nodes[i].primary_index == (int)primary && outranks(input, &input->nodes[i], node))
+            return false;
+    }
+    return !node->info->loading;
+}

@@ -1,0 +1,33 @@
+/* Judges the replicas of a shard for plan.c. Private to this directory. No I/O; thread-safe. */
+#ifndef KW_CLUSTER_FAILOVER_PROMOTION_CANDIDATES_H
+#define KW_CLUSTER_FAILOVER_PROMOTION_CANDIDATES_H
+
+#include "cluster/failover/plan.h"
+
+static inline bool is_primary(const struct kw_failover_input *input, unsigned index) {
+    const struct kw_failover_node *node = &input->nodes[index];
+    return node->primary_index == (int)index && (node->slots > 0 || node->importing);
+}
+
+static inline bool is_forced(const struct kw_failover_input *input) {
+    return input->op && input->op->reason == KW_FAILOVER_FORCED;
+}
+
+static inline bool is_planned(const struct kw_failover_input *input) {
+    return input->op && input->op->reason == KW_FAILOVER_PLANNED;
+}
+
+/* Returns why the replica must not be promoted, as a static string, or NULL if it is eligible. */
+const char *kw_candidate_check(const struct kw_failover_input *input, const struct kw_failover_node *node);
+
+/*
+ * Returns true if a restarted primary has an up-to-date append-only file. After a power failure, that cannot be proved,
+ * and the file may lack the writes since the last fsync. Only durable writes rule that out.
+ */
+bool kw_candidate_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary);
+
+/* Compares two eligible replicas of one shard. */
+bool kw_candidate_is_better(const struct kw_failover_input *input, const struct kw_failover_node *one,
+                            const struct kw_failover_node *than);
+
+#endif

@@ -1,0 +1,42 @@
+/* The thresholds at which a script's past calls change how its next one runs. */
+#include "lua/client_scripts/cross_slot_profile.h"
+
+#include <limits.h>
+
+#include "cluster/slot.h"
+#include "cluster/txn/coordinator.h"
+
+enum { PROBATION_RUNS = 8 };
+
+/* A wrong guess costs one step and a right one saves at least two, so guessing pays off at a hit rate of one third. */
+enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
+
+static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
+
+struct kw_script_reach *kw_script_profile_reach(struct kw_script_profile *profile, struct kw_arg first_key) {
+    return kw_slot_has_tag(first_key.data, first_key.len) ? &profile->tagged : &profile->untagged;
+}
+
+bool kw_script_reach_needs_token(const struct kw_script_reach *reach, uint64_t now_us) {
+    return reach->runs < PROBATION_RUNS || (reach->remote_us && now_us - reach->remote_us < REMOTE_MEMORY_US);
+}
+
+unsigned kw_script_reach_token_levels(const struct kw_script_reach *reach) {
+    return reach->remote_runs < PROBATION_RUNS ? UINT_MAX : reach->levels;
+}
+
+void kw_script_reach_record(struct kw_script_reach *reach, const struct kw_txn_summary *summary, uint64_t now_us) {
+    if (summary->ran && reach->runs < PROBATION_RUNS) reach->runs++;
+    if (summary->ran && summary->used_remote && reach->remote_runs < PROBATION_RUNS) reach->remote_runs++;
+    if (summary->used_remote) reach->remote_us = now_us;
+    if (summary->levels > reach->levels) reach->levels = summary->levels;
+}
+
+bool kw_script_profile_expects_home(const struct kw_script_profile *profile) {
+    return profile->home_score >= HOME_THRESHOLD;
+}
+
+void kw_script_profile_record_home(struct kw_script_profile *profile, bool read_at_home) {
+    if (read_at_home && profile->home_score < MAX_HOME_SCORE) profile->home_score += HOME_REWARD;
+    if (!read_at_home && profile->home_score > 0) profile->home_score--;
+}

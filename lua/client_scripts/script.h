@@ -1,0 +1,125 @@
+/*
+ * A script or function, with everything that one worker knows about it, and the worker's cache of them.
+ *
+ * A rewritten script is a variant of its origin, and a script in its own right. Its facts are always those of its own
+ * text, because a client can send the same text. The cache finds the client's script from a variant, so no rewrite is
+ * ever undone.
+ *
+ * A pointer to a script is valid until the next kw_script_cache_trim(), or as long as its holder has a reference.
+ * Not thread-safe.
+ */
+#ifndef KW_LUA_CLIENT_SCRIPTS_SCRIPT_H
+#define KW_LUA_CLIENT_SCRIPTS_SCRIPT_H
+
+#include <stdbool.h>
+#include <stdint.h>
+#include <sys/queue.h>
+
+#include "base/arg.h"
+#include "base/digest.h"
+#include "base/str.h"
+#include "base/table.h"
+#include "lua/client_scripts/cross_slot_profile.h"
+#include "lua/client_scripts/key_analysis.h"
+#include "lua/client_scripts/stats.h"
+
+struct kw_functions;
+struct kw_scripts;
+struct kw_txn_script;
+
+struct kw_script {
+    struct kw_arg text; /* owned; a function has its library's. Its data is NULL while it is unknown. */
+    bool is_function;
+    bool takes_names;        /* its calls end with the client's names of their keys; see keyspace_preamble.h */
+    uint64_t moved_keys;     /* its calls have these keys as their first arguments; see rewrite/plan.h */
+    bool is_absent;          /* the metadata service did not have it when it was last fetched */
+    uint64_t fetch_after_us; /* it is not fetched again before then */
+    struct kw_script_profile profile;
+    struct kw_script_stats stats;
+    TAILQ_ENTRY(kw_script) link;
+
+    /* Private. */
+    struct kw_table_node by_name, by_text;
+    unsigned references;
+    uint64_t version; /* of the registry when it last had the text, or of the list of functions */
+    struct kw_script_facts facts;
+    unsigned command_count; /* when the text was parsed; 0 if it has not been */
+    struct kw_table variants;
+    char origin[KW_SHA1_HEX + 1];  /* empty unless it is a variant */
+    char *function;                /* owned; the name of the function that it runs, or NULL */
+    struct kw_txn_script *runtime; /* a reference; NULL until it is first needed */
+    uint64_t runtime_version;
+    size_t bytes;
+
+    char name[]; /* the digest in lowercase, or the function's name as it was called */
+};
+
+struct kw_script_cache {
+    struct kw_scripts *registry; /* borrowed */
+    TAILQ_HEAD(, kw_script) all; /* a reference to each; least recently used first */
+
+    /* Private. */
+    struct kw_table digests, texts, function_names;
+    struct kw_functions *functions; /* owned; NULL until they are listed */
+    uint64_t functions_version;
+    size_t bytes;
+};
+
+struct kw_script_cache *kw_script_cache_new(struct kw_scripts *registry);
+void kw_script_cache_free(struct kw_script_cache *cache);
+/* Drops the least recently used scripts while the cache is over its limits. */
+void kw_script_cache_trim(struct kw_script_cache *cache);
+/* Takes a new list of the nodes' functions. */
+void kw_script_cache_set_functions(struct kw_script_cache *cache, struct kw_functions *functions);
+/* Returns true if that list has the function with the flag no-writes. */
+bool kw_script_cache_is_read_only_function(const struct kw_script_cache *cache, const struct kw_arg *name);
+
+/* These return the script, and add it if necessary. The first returns NULL if `sha1` has the wrong length. */
+struct kw_script *kw_script_of_digest(struct kw_script_cache *cache, struct kw_arg sha1);
+struct kw_script *kw_script_of_function(struct kw_script_cache *cache, struct kw_arg name);
+/* If two texts have the same digest, the result has the one that the registry got first. */
+struct kw_script *kw_script_of_text(struct kw_script_cache *cache, struct kw_arg text);
+
+/* These accept NULL. */
+struct kw_script *kw_script_retain(struct kw_script *script);
+void kw_script_release(struct kw_script *script);
+
+/* Returns true if EVALSHA or FCALL can find the script. Its text is then known. */
+bool kw_script_is_loaded(struct kw_script_cache *cache, struct kw_script *script);
+/* Puts a script with a text in the registry. Returns true if it did, and the metadata service may not have it. */
+bool kw_script_load(struct kw_script_cache *cache, struct kw_script *script);
+
+/* Returns the facts of a script with a text. They are valid until the next call for this script. */
+const struct kw_script_facts *kw_script_facts_of(struct kw_script *script);
+
+/* Appends the text of a variant. */
+typedef void kw_script_emit_fn(struct kw_script *origin, const void *context, struct kw_str *out);
+
+/* Returns a variant, which is loaded. `recipe` must describe every input of `emit` other than the script itself. */
+struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_script *script, struct kw_arg recipe,
+                                    kw_script_emit_fn *emit, const void *context);
+
+/* Returns the variant that runs a function as a script, or any other script itself. Returns NULL if it is not loaded.
+ */
+struct kw_script *kw_script_runnable(struct kw_script_cache *cache, struct kw_script *script);
+
+/*
+ * Returns the hop script with this script embedded, which is borrowed and loaded. Returns NULL if the script has not
+ * run yet, or if the parser has not accepted it: such a text could break out of the function that it is embedded in.
+ */
+struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw_script *script);
+
+/* Returns the client's form of a variant's text or digest, borrowed. Returns any other argument unchanged. */
+struct kw_arg kw_script_original(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
+/* Returns the script with this text or digest, or NULL if it is not cached. */
+const struct kw_script *kw_script_find(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
+/* Returns the name of the function that a variant runs, borrowed, or NULL. */
+const char *kw_script_function_of(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
+/*
+ * Appends a node's error message, with the digest or the function's name that the client knows instead of a variant's
+ * digest. Some servers leave the digest out, so pass the text or digest that was `sent`, if it is at hand.
+ */
+void kw_script_restore_error(const struct kw_script_cache *cache, struct kw_arg sent, struct kw_arg error,
+                             struct kw_str *out);
+
+#endif

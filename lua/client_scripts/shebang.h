@@ -1,0 +1,28 @@
+/* Parses a script's header: flags ("#!lua flags=no-writes") and a title ("-- name: reserve"). Thread-safe. */
+#ifndef KW_LUA_CLIENT_SCRIPTS_SHEBANG_H
+#define KW_LUA_CLIENT_SCRIPTS_SHEBANG_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/str.h"
+
+/* Returns false, and writes Redis's error to the empty string `error`, if the script has an invalid first line. */
+bool kw_script_check_shebang(const char *text, size_t len, struct kw_str *error);
+
+/* Returns true if the script declares the flag, such as "allow-oom". */
+bool kw_script_has_flag(const char *text, size_t len, const char *flag);
+
+static inline bool kw_script_declares_no_writes(const char *text, size_t len) {
+    return kw_script_has_flag(text, len, "no-writes");
+}
+
+/* Returns the offset after the shebang line, or 0 if there is none. */
+size_t kw_script_skip_shebang(const char *text, size_t len);
+
+enum { KW_SCRIPT_TITLE_SIZE = 64 };
+
+/* Writes the start of the script's leading comment, without a "name:" prefix. Writes "" if there is no such comment. */
+void kw_script_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE_SIZE]);
+
+#endif

@@ -1,0 +1,161 @@
+/*
+ * Failure detection. Each follower sends its view of the Redis nodes to the leader as a vote (votes.h), and the leader
+ * derives each node's health from the majority. A leader with a poor view transfers the leadership.
+ */
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/log.h"
+#include "meta/failover/internal.h"
+#include "meta/failover/migration_handover.h"
+
+enum {
+    VOTE_LAG_MS = 3000,        /* until every metadata node has noticed that a node responds again */
+    SERVING_MS = 1500,         /* a node that serves replies to INFO more often */
+    BETTER_PEER_MS = 2000,     /* a vote may be older than the leader's own probes */
+    TRANSFER_PAUSE_MS = 10000, /* between attempts to transfer the leadership */
+};
+
+/*
+ * Tallies the votes for each Redis node and sets `voters` to the number of voting members. The caller frees the result.
+ */
+static struct kw_vote_count *count_votes(const struct kw_failover *failover, uint64_t now, unsigned *voters) {
+    const struct kw_map *map = failover->map;
+    struct kw_vote_count *counts = kw_calloc(map->node_count + 1, sizeof(*counts));
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(failover->options.raft_node, &stats);
+    *voters = 0;
+    for (unsigned i = 0; i < stats.member_count; i++) {
+        if (!stats.members[i].voter) continue;
+        (*voters)++;
+        if (stats.members[i].peer.id != stats.id) {
+            kw_votes_count(&failover->votes, stats.members[i].peer.id, map, counts, now);
+            continue;
+        }
+        for (unsigned n = 0; n < map->node_count; n++) {
+            const struct kw_probe *probe = kw_failover_probe_at(failover, n);
+            if (probe) kw_vote_count(&counts[n], probe->health, probe->busy);
+        }
+    }
+    return counts;
+}
+
+/*
+ * A primary that migrates a large key is expected to be unresponsive for a while. The excuse outlasts the migration
+ * briefly, because the votes lag.
+ */
+static void excuse_migration(struct kw_failover *failover, unsigned index, uint64_t now) {
+    struct kw_failover_node_state *node_state = &failover->node_states[index];
+    if (node_state->health != KW_HEALTH_UNRESPONSIVE) return;
+    uint64_t until_ms = node_state->health_ms + kw_handover_block_ms(kw_failover_state(failover), (int)index);
+    if (until_ms > now) node_state->excused_ms = until_ms < now + VOTE_LAG_MS ? until_ms : now + VOTE_LAG_MS;
+}
+
+static void log_busy(const struct kw_failover *failover, unsigned index) {
+    static struct kw_log_limit limit;
+    kw_log_limited(&limit, KW_LOG_NOTICE,
+                   "failover: Primary %s is busy. Its host responds, so its requests wait, and it is replaced only "
+                   "after 'busy-timeout' (%lld ms). Check its SLOWLOG, and the CPU, memory and disk of its host.",
+                   kw_failover_node_name(&failover->map->nodes[index]), *failover->options.busy_timeout_ms);
+}
+
+void kw_failover_update_health(struct kw_failover *failover, uint64_t now) {
+    static const char *const names[] = {
+        [KW_HEALTH_UNKNOWN] = "in an unknown state",
+        [KW_HEALTH_UP] = "up",
+        [KW_HEALTH_UNRESPONSIVE] = "unresponsive",
+        [KW_HEALTH_GONE] = "down",
+    };
+    unsigned voters;
+    struct kw_vote_count *counts = count_votes(failover, now, &voters);
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        struct kw_failover_node_state *node_state = &failover->node_states[i];
+        enum kw_health health = kw_votes_verdict(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
+        if (kw_failover_has_restarted(failover, i)) health = KW_HEALTH_GONE;
+        bool busy = health == KW_HEALTH_UNRESPONSIVE && kw_votes_find_busy(&counts[i], voters);
+        bool is_known_busy = busy && counts[i].busy * 2 > voters;
+        if (is_known_busy && !node_state->is_known_busy && failover->map->nodes[i].primary) log_busy(failover, i);
+        node_state->is_known_busy = is_known_busy;
+        node_state->busy = busy;
+        node_state->was_busy = busy || (node_state->was_busy && health == node_state->health);
+        if (health == node_state->health) continue;
+        node_state->health = health;
+        node_state->health_ms = now;
+        kw_log(KW_LOG_VERBOSE, "failover: Node %s is %s.", kw_failover_node_name(&failover->map->nodes[i]),
+               names[health]);
+    }
+    for (unsigned i = 0; i < failover->map->node_count; i++) excuse_migration(failover, i, now);
+    kw_free(counts);
+}
+
+void kw_failover_send_vote(struct kw_failover *failover) {
+    struct kw_str problem = {0}, text = {0};
+    unsigned inaccessible = kw_failover_describe_access(failover, &problem);
+    if (problem.len) kw_reporter_send_problem(failover->reporter, inaccessible, problem.data);
+    kw_str_deinit(&problem);
+    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        if (probe) kw_vote_add(&text, probe->id, probe->health, probe->busy);
+    }
+    kw_reporter_send(failover->reporter, &text);
+    kw_str_deinit(&text);
+}
+
+/*
+ * The leader can promote only a replica that it reaches. If another metadata node reaches more Redis nodes for a while,
+ * that one should lead. If the transfer fails, it is retried later.
+ */
+void kw_failover_check_reachability(struct kw_failover *failover) {
+    if (!kw_failover_enabled(failover)) return;
+    struct kw_str problem = {0};
+    unsigned down = kw_failover_describe_access(failover, &problem), fewer;
+    kw_str_deinit(&problem);
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_UNRESPONSIVE);
+    }
+    uint64_t now = kw_clock_ms(), other = kw_votes_best(&failover->votes, now, &fewer);
+    if (!other || fewer >= down) {
+        failover->better_peer_ms = 0;
+        return;
+    }
+    if (!failover->better_peer_ms) failover->better_peer_ms = now;
+    if (now - failover->better_peer_ms < BETTER_PEER_MS) return;
+    if (failover->transfer_ms && now - failover->transfer_ms < TRANSFER_PAUSE_MS) return;
+    failover->transfer_ms = now;
+    kw_log(KW_LOG_WARNING,
+           "failover: Transferring leadership because of unreachable Redis nodes: %u from this node, but %u from "
+           "metadata node %llu. Check the network between this host and the Redis nodes.",
+           down, fewer, (unsigned long long)other);
+    (void)kw_raft_node_transfer(failover->options.raft_node, other, NULL, NULL);
+}
+
+void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len) {
+    if (!failover) return;
+    kw_votes_record(&failover->votes, voter, text, len, kw_clock_ms());
+    kw_task_schedule(&failover->task, 0);
+}
+
+void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
+                               const struct kw_arg *text) {
+    if (failover) kw_votes_record_problem(&failover->votes, voter, inaccessible, text->data, text->len);
+}
+
+/* A node that was already down when this process first saw it may have served until then. */
+void kw_failover_track_serving(struct kw_failover *failover) {
+    uint64_t now = kw_clock_ms(), wall_ms = kw_clock_wall_us() / 1000;
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        bool serves = probe && probe->health == KW_HEALTH_UP && probe->info_ms + SERVING_MS > now &&
+                      !probe->info.loading && !kw_node_info_is_fenced(&probe->info);
+        if (serves || !failover->node_states[i].served_ms)
+            failover->node_states[i].served_ms = wall_ms + KW_FAILOVER_TICK_MS;
+    }
+}
+
+uint64_t kw_failover_served_until_ms(const struct kw_failover *failover, const char *id) {
+    int index = failover ? kw_map_find(failover->map, id) : -1;
+    uint64_t served_ms = index < 0 ? 0 : failover->node_states[index].served_ms;
+    return served_ms ? served_ms : kw_clock_wall_us() / 1000;
+}

@@ -1,0 +1,73 @@
+/* Sends votes over a control link, which also works with metadata nodes because they support RESP, AUTH and PING. */
+#include "meta/failover/vote_sender.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "cluster/nodes/control_link.h"
+#include "raft/node.h"
+
+struct kw_reporter {
+    uv_loop_t *loop;
+    struct kw_raft_node *raft_node;
+    struct kw_control_link_auth auth;
+    struct kw_control_link *link; /* owned; NULL on the leader, or if there is none */
+    struct kw_raft_address to;
+    char self_id[24]; /* in decimal */
+};
+
+static void disconnect(struct kw_reporter *reporter) {
+    if (reporter->link) kw_control_link_close(reporter->link, NULL, NULL);
+    reporter->link = NULL;
+}
+
+void kw_reporter_follow(struct kw_reporter *reporter) {
+    struct kw_raft_address leader;
+    uint64_t id = kw_raft_node_leader(reporter->raft_node, &leader);
+    bool wanted = id && kw_raft_node_role(reporter->raft_node) != KW_ROLE_LEADER;
+    bool same = reporter->link && leader.port == reporter->to.port && strcmp(leader.host, reporter->to.host) == 0;
+    if (wanted && same) return;
+    disconnect(reporter);
+    if (!wanted) return;
+    reporter->to = leader;
+    struct kw_control_link_options options = {
+        .host = leader.host, .port = leader.port, .peer = KW_TLS_META, .auth = &reporter->auth};
+    reporter->link = kw_control_link_new(reporter->loop, &options);
+}
+
+int kw_reporter_command(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc,
+                        const char **argv) {
+    return reporter->link ? kw_control_link_command(reporter->link, fn, ctx, argc, argv, NULL) : KW_EUNREACHABLE;
+}
+
+void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote) {
+    const char *argv[] = {"KEYWAY", "VOTE", reporter->self_id, vote->len ? vote->data : " "};
+    (void)kw_reporter_command(reporter, NULL, NULL, KW_ARRAY_LEN(argv), argv);
+}
+
+void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text) {
+    char count[16];
+    snprintf(count, sizeof(count), "%u", inaccessible);
+    const char *argv[] = {"KEYWAY", "ACCESS", reporter->self_id, count, text};
+    (void)kw_reporter_command(reporter, NULL, NULL, KW_ARRAY_LEN(argv), argv);
+}
+
+struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret) {
+    struct kw_reporter *reporter = kw_calloc(1, sizeof(*reporter));
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(raft_node, &stats);
+    reporter->loop = loop;
+    reporter->raft_node = raft_node;
+    snprintf(reporter->self_id, sizeof(reporter->self_id), "%llu", (unsigned long long)stats.id);
+    reporter->auth = (struct kw_control_link_auth){.password = secret};
+    kw_reporter_follow(reporter);
+    return reporter;
+}
+
+void kw_reporter_free(struct kw_reporter *reporter) {
+    disconnect(reporter);
+    kw_free(reporter);
+}

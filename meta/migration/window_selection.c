@@ -1,0 +1,191 @@
+/*
+ * MEASURE: selects the slots of the next window, and skips those whose migration would block a node for too long. Slots
+ * are measured in chunks, because measuring blocks the node. A larger window needs fewer records, but clients are
+ * redirected for migrated keys until it completes.
+ */
+#include <hiredis/hiredis.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "cluster/keyspace/numbered_databases.h"
+#include "meta/migration/internal.h"
+
+enum {
+    SLOTS_MAX = 256,
+    SLOTS_VALKEY = 64, /* Valkey waits for its replicas on each SETSLOT */
+    KEYS_MAX = 5000,
+    DATABASE_KEYS_MAX = 50000,
+    AUTOMATIC_KEYS_MAX = 10000, /* beyond this, migrating costs more than co-location saves */
+    CHUNK_SLOTS = 128,
+    CHUNK_KEYS = 800,
+    KEYS_SIZED_PER_MS = 500, /* a slot's keys cannot be paged, so all are sized in one call */
+};
+
+/* Each atomic window costs a fork, so it is large. Its size only bounds the work that a failure wastes. */
+enum {
+    ATOMIC_KEYS_MAX = 1000000,
+    ATOMIC_KEYS_SMALL = 20000, /* Valkey blocks while it deletes them, and proxies must filter their notifications */
+    ATOMIC_BYTES_MAX = 1 << 30,
+    ATOMIC_CHUNK_SLOTS = 2048,
+};
+
+/*
+ * If an empty primary claims all slots of another at once, Redis takes that for a failover. The source and its replicas
+ * would then replicate the target, even with 'cluster-allow-replica-migration no'.
+ */
+static unsigned max_slots_at_once(const struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int source = kw_map_find(map, mig->from.id);
+    unsigned owned = 0;
+    if (kw_map_owns_slots(map, kw_map_find(map, mig->to.id))) return KW_SLOT_COUNT;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) owned += map->owner[slot] == source;
+    return owned > 1 ? owned - 1 : 1;
+}
+
+/* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
+static unsigned max_slots(const struct kw_migration *mig) {
+    unsigned share = (unsigned)mig->options.limits->share_percent;
+    if (!mig->fallback) {
+        unsigned limit = max_slots_at_once(mig);
+        return share * share < limit ? share * share : limit;
+    }
+    return kw_migration_is_valkey(mig, &mig->to) ? SLOTS_VALKEY : SLOTS_MAX;
+}
+
+/* Estimates from the source's average key how many keys fit in an atomic window, and in the target's free memory. */
+static long long max_atomic_keys(const struct kw_migration *mig) {
+    const struct kw_probe *source = kw_migration_probe(mig, &mig->from), *target = kw_migration_probe(mig, &mig->to);
+    bool is_small = kw_migration_is_valkey(mig, &mig->from) || mig->atomic_state.subscribed;
+    long long keys = is_small ? ATOMIC_KEYS_SMALL : ATOMIC_KEYS_MAX;
+    long long bytes = ATOMIC_BYTES_MAX;
+    if (!source || !target || source->info.keys <= 0) return keys;
+    long long spare_bytes = target->info.maxmemory / 10 * 9 - target->info.used_memory;
+    if (target->info.maxmemory && spare_bytes / 2 < bytes) bytes = spare_bytes / 2;
+    long long fitting = bytes / (source->info.used_memory / source->info.keys + 1);
+    return fitting < keys ? fitting : keys;
+}
+
+/* Returns true if the window is full or has all remaining slots. */
+static bool is_window_complete(const struct kw_migration *mig) {
+    return kw_slot_set_count(&mig->next_window) >= max_slots(mig) || (mig->fallback && mig->window_keys >= KEYS_MAX) ||
+           kw_slot_set_next(&mig->op.transfers[0].slots, mig->measure_cursor) == KW_SLOT_COUNT;
+}
+
+/* The sizes of the keys do not matter to an atomic migration. */
+static void on_counted(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY && !mig->task.closing;
+    bool full = false;
+    long long max_keys = ok ? max_atomic_keys(mig) : 0;
+    unsigned slots = kw_slot_set_count(&mig->next_window), slot_limit = ok ? max_slots(mig) : 0;
+    for (size_t i = 0; ok && i + 1 < reply->elements; i += 2) {
+        long long keys = reply->element[i + 1]->integer;
+        full = slots >= slot_limit || (mig->window_keys > 0 && mig->window_keys + keys > max_keys);
+        if (full) break;
+        mig->measure_cursor = (unsigned)reply->element[i]->integer % KW_SLOT_COUNT + 1;
+        mig->window_keys += (unsigned)keys;
+        kw_slot_set_add(&mig->next_window, mig->measure_cursor - 1);
+        slots++;
+    }
+    mig->progress.measured = ok && mig->op.transfer_count > 0 && (full || is_window_complete(mig));
+    kw_migration_reply_done(mig, ok);
+}
+
+/*
+ * Adds a slot to the window, or skips it if a key would block the nodes for too long. Also skips large numbered
+ * databases, whose scripts must wait during a migration. `row` is from KW_SCRIPT_MEASURE.
+ */
+static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *const *row) {
+    long long keys = row[1]->integer, bytes = row[2]->integer;
+    unsigned database = kw_namespace_database_of(row[4]->str, row[4]->len);
+    bool all_sized = keys <= mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS;
+    if (all_sized && bytes <= KW_MIGRATION_KEY_BYTES) kw_slot_set_add(&mig->sending.small, slot);
+    bool large_database = database && keys > DATABASE_KEYS_MAX;
+    if (kw_slot_set_has(&mig->automatic, slot) && (database || keys > AUTOMATIC_KEYS_MAX)) {
+        kw_slot_set_add(&mig->skipped, slot);
+        snprintf(mig->why, sizeof(mig->why), "slot %u holds too much data to be migrated automatically", slot);
+        return;
+    }
+    if (mig->op.large || (bytes <= kw_migration_max_bytes(mig) && !large_database)) {
+        kw_slot_set_add(&mig->next_window, slot);
+        return;
+    }
+    kw_slot_set_add(&mig->skipped, slot);
+    if (large_database)
+        snprintf(mig->why, sizeof(mig->why),
+                 "slot %u was skipped because it holds database %u with %lld keys, and migrating it would delay "
+                 "scripts for seconds",
+                 slot, database, keys);
+    else
+        snprintf(mig->why, sizeof(mig->why),
+                 "slot %u was skipped because its key '%.100s' (%lld KB) would block a node for too long", slot,
+                 row[3]->str, bytes / 1024);
+}
+
+static void on_measured(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY;
+    for (size_t i = 0; ok && i + 4 < reply->elements; i += 5) {
+        redisReply *const *row = reply->element + i;
+        mig->measure_cursor = (unsigned)row[0]->integer % KW_SLOT_COUNT + 1;
+        mig->window_keys += (unsigned)row[1]->integer;
+        classify_slot(mig, mig->measure_cursor - 1, row);
+    }
+    if (ok) kw_migration_record_work(mig, 0);
+    mig->progress.measured = ok && mig->op.transfer_count > 0 && is_window_complete(mig);
+    kw_migration_reply_done(mig, ok);
+}
+
+/* A node that has just joined rejects commands for a few seconds, including migrated keys. */
+static void on_state(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_STRING;
+    mig->progress.ready = ok && strstr(reply->str, "cluster_state:ok");
+    kw_migration_reply_done(mig, ok);
+}
+
+static void begin(struct kw_migration *mig) {
+    mig->next_window = mig->skipped = mig->sending.small = (struct kw_slot_set){0};
+    mig->measure_cursor = mig->window_keys = 0;
+    kw_atomic_check(mig);
+    kw_migration_command(mig, &mig->to, on_state, "CLUSTER INFO");
+}
+
+/* Measures the next chunk of slots. Skips those that another tool has migrated since planning. */
+static void add_slots(struct kw_migration *mig) {
+    struct kw_node_command call = {0};
+    const struct kw_map *map = kw_migration_map(mig);
+    const struct kw_slot_set *slots = &mig->op.transfers[0].slots;
+    int from = kw_map_find(map, mig->from.id);
+    unsigned requested = 0, chunk = mig->fallback ? CHUNK_SLOTS : ATOMIC_CHUNK_SLOTS;
+    kw_migration_start_script(mig, &mig->from, &call, mig->fallback ? KW_SCRIPT_MEASURE : KW_SCRIPT_COUNT);
+    if (mig->fallback) {
+        kw_node_command_number(&call, CHUNK_KEYS);
+        kw_node_command_number(&call, mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS);
+    }
+    for (unsigned slot = mig->measure_cursor;
+         requested < chunk && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {
+        if (map->owner[slot] == from) {
+            kw_node_command_number(&call, slot);
+            requested++;
+        } else {
+            kw_slot_set_add(&mig->skipped, slot);
+            snprintf(mig->why, sizeof(mig->why), "slot %u now belongs to a different shard", slot);
+        }
+    }
+    if (requested) {
+        kw_migration_send_call(mig, &mig->from, &call, mig->fallback ? on_measured : on_counted);
+    } else {
+        kw_node_command_deinit(&call);
+        mig->measure_cursor = KW_SLOT_COUNT;
+        mig->progress.measured = true;
+    }
+}
+
+void kw_migration_measure(struct kw_migration *mig) {
+    if (mig->progress.ready) {
+        add_slots(mig);
+    } else {
+        begin(mig);
+    }
+}

@@ -1,0 +1,23 @@
+/* The order of the clients that wait in a proxy. A ticket identifies one of them among those of all proxies. */
+#ifndef KW_MODULE_BLOCKED_CLIENT_ORDER_H
+#define KW_MODULE_BLOCKED_CLIENT_ORDER_H
+
+#include "module/lib/text.h"
+#include "module/server/api.h"
+
+rm_command_fn kw_queue_command;
+bool kw_queue_exists(kw_text key);
+/* Call from the server's periodic timer. */
+void kw_queues_tick(void);
+/* Removes all of the client's tickets. */
+void kw_queues_forget_client(uint64_t client_id);
+/* Invalidates the versions of the keys that have not been peeked at recently, or of all keys. */
+void kw_queues_expire_versions(bool all);
+/*
+ * Call before a step runs a client's command that may write. If that is LMPOP or ZMPOP and its last argument is
+ * KW.VERSION:<version>, removes the argument. It then returns false if the version is invalid, or if the pop needs an
+ * element that has been pushed to the list since.
+ */
+bool kw_queues_admit_call(kw_list *argv);
+
+#endif

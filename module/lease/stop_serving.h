@@ -1,0 +1,30 @@
+/* Keeps a primary that has no lease from serving its keys and from claiming its slots. */
+#ifndef KW_MODULE_LEASE_STOP_SERVING_H
+#define KW_MODULE_LEASE_STOP_SERVING_H
+
+#include "module/server/api.h"
+
+extern bool kw_fenced; /* the filter must reject commands that use keys; only stop_serving.c changes it */
+
+typedef struct {
+    long long fences;   /* how often this process has rejected clients for lack of a lease */
+    long long restores; /* how often it has taken dropped slots back */
+} kw_fence_counts;
+
+kw_fence_counts kw_fence_count(void);
+/* Fences the node, or keeps it fenced. `after_stall` pauses the clients instead of rejecting their commands. */
+void kw_fence_apply(bool after_stall, uint64_t now_ms);
+/* Fences the node at once if the leader does not know its epoch. A handler of bus messages may call it. */
+void kw_fence_apply_if_epoch_is_new(uint64_t now_ms);
+/* Lifts the fence, if any. A primary takes back the dropped slots that no other node has claimed. */
+void kw_fence_lift(bool replica);
+/* Closes the cluster bus links if the fence has asked for it. Never call it while the server handles a bus message. */
+void kw_fence_close_links(void);
+/* Handles the news that another node has taken its dropped slots back. It must have arrived on an inbound link. */
+void kw_fence_on_peer_restore(const char *peer);
+/* Makes the next kw_fence_apply() look for new claims. */
+void kw_fence_recheck(void);
+/* The filter's replacement for PSYNC and SCAN. Replicas and proxies treat its error as temporary, and retry. */
+rm_command_fn kw_unleased_command;
+
+#endif

@@ -1,0 +1,124 @@
+/*
+ * The primary's lease (Gray and Cheriton, 1989), as a pure state machine. See docs/decisions/0010-failover.md.
+ *
+ * The metadata leader tells a primary which replicas may replace it: its members. Ten times per second, each replica
+ * reports its replication offset and echoes the last stamp that it got, which is a time on the primary's clock. The
+ * echo is a promise not to take over for the length of a lease. The lease runs from the latest time for which every
+ * member has both promised and received all writes. Therefore:
+ *
+ *   - Once the promise of any one member has ended, the primary no longer serves.
+ *   - Every member has each write that is two seconds older than the primary's last one.
+ *   - The lease needs no leader while the members are healthy, and never ends if there are none.
+ *
+ * The leader can stand in for a member that lags. It then keeps the first two promises itself.
+ *
+ * A restarted process may have lost data, so only the leader starts its lease.
+ *
+ * No clock, I/O or allocation. Times are milliseconds on the node's own monotonic clock, and are never 0.
+ */
+#ifndef KW_MODULE_LEASE_VALIDITY_H
+#define KW_MODULE_LEASE_VALIDITY_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+enum {
+    KW_RULE_LEASE_MS = 1800,
+    KW_RULE_TICK_MS = 100,    /* between reports, and between samples of the primary's offset */
+    KW_RULE_OVERDUE_MS = 900, /* leaves the leader time to remove the member before the lease ends */
+    KW_RULE_WAKE_MS = 500,    /* how long the members have to catch up with a primary that was stalled */
+    KW_RULE_ID_LEN = 40,
+    KW_RULE_MEMBERS_MAX = 16,
+    KW_RULE_SAMPLES = 32,
+};
+
+typedef enum {
+    KW_RULE_OFF,     /* the node is not managed, and serves without a lease */
+    KW_RULE_HELD,    /* also the status of a managed replica */
+    KW_RULE_EXPIRED, /* the members can renew it */
+    KW_RULE_WAITING, /* the process has restarted as a primary */
+} kw_rule_status;
+
+typedef struct {
+    char bytes[KW_RULE_ID_LEN + 1];
+} kw_node_id;
+
+typedef struct {
+    kw_node_id id;
+    uint64_t promised_ms; /* the latest stamp that it has echoed */
+    uint64_t copied_ms;   /* it has the writes up to this time */
+    bool confirmed;       /* both times come from its reports, not from the start of its membership */
+} kw_rule_member;
+
+typedef struct {
+    bool enabled, started, replica;
+    uint64_t serial; /* changes with each grant, so that a delayed one has no effect */
+    uint64_t ran_ms, woke_ms;
+
+    /* As a primary. On a replica, the members are those that it will have once it is promoted. */
+    kw_rule_member members[KW_RULE_MEMBERS_MAX];
+    unsigned member_count;
+    long long covered_offset; /* no member is promoted without the writes up to it, as the leader has said; or 0 */
+    struct {
+        uint64_t at_ms;
+        long long offset;
+    } samples[KW_RULE_SAMPLES]; /* a ring */
+    unsigned sample_count;
+
+    /* As a replica. */
+    uint64_t stamp, stamp_ms; /* the last stamp, and when it arrived */
+    uint64_t promise_end_ms, revoked_until_ms;
+} kw_lease_rule;
+
+/* Initializes the state of a new process. `enabled` is as it was before a restart, and `serial` is random. */
+void kw_rule_init(kw_lease_rule *rule, bool enabled, bool replica, uint64_t serial, uint64_t now_ms);
+/* Call it when the node is promoted, is demoted, or starts to follow another primary. */
+void kw_rule_change_role(kw_lease_rule *rule, bool replica, uint64_t now_ms);
+/* Records that the process is running. A long gap between calls is a stall. */
+void kw_rule_run(kw_lease_rule *rule, uint64_t now_ms);
+kw_rule_status kw_rule_status_at(const kw_lease_rule *rule, uint64_t now_ms);
+/* Returns true if a stall has just ended, so that the members' reports are out of date through no fault of theirs. */
+bool kw_rule_is_waking(const kw_lease_rule *rule, uint64_t now_ms);
+
+/* ---- commands of the metadata leader; `ids` has at most KW_RULE_MEMBERS_MAX entries */
+
+/*
+ * Enables the rule and replaces the members. Returns false, and changes nothing, if `serial` is out of date, or if the
+ * status is KW_RULE_WAITING and there are members. The leader must first give up the copies of the earlier process.
+ */
+bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, unsigned count, uint64_t now_ms);
+/*
+ * Renews the lease on behalf of a member, from `stamp` on. Returns false, and changes nothing, if `serial` is out of
+ * date. The leader must first make sure that the member is promoted only after that lease, and with the writes up to
+ * `offset`, which the primary had at `stamp`. If no transaction waits, it passes 0, and only bounds the age of the
+ * loss.
+ */
+bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, uint64_t stamp, long long offset,
+                    uint64_t now_ms);
+/* Sets the members that a replica will have once it is promoted. Does nothing on a primary. */
+void kw_rule_prepare(kw_lease_rule *rule, const kw_node_id *ids, unsigned count);
+/*
+ * Stops the replica from renewing its promise for a short time, and returns the rest of the promise in milliseconds.
+ * After a result of 0, the primary has no lease for at least one more second.
+ */
+uint64_t kw_rule_revoke(kw_lease_rule *rule, uint64_t now_ms);
+void kw_rule_disable(kw_lease_rule *rule);
+
+/* ---- the primary */
+
+/* Records the replication offset. Call it on every tick, and before kw_rule_on_report(). */
+void kw_rule_sample(kw_lease_rule *rule, long long offset, uint64_t now_ms);
+/* Handles a replica's report. `offset` is -1 if the replica has another replication history. */
+void kw_rule_on_report(kw_lease_rule *rule, const kw_node_id *sender, uint64_t echo, long long offset, uint64_t now_ms);
+/* Returns true if the member endangers the lease, so that the leader should remove it. */
+bool kw_rule_is_overdue(const kw_lease_rule *rule, unsigned member, uint64_t now_ms);
+/* Returns true if replicas may copy the node: it has not restarted, and no member can have replaced it. */
+bool kw_rule_may_be_copied(const kw_lease_rule *rule, uint64_t now_ms);
+
+/* ---- a replica */
+
+void kw_rule_on_stamp(kw_lease_rule *rule, uint64_t stamp, uint64_t now_ms);
+/* Makes the promise for the next report, and returns the stamp to echo. Returns 0 if there is no promise. */
+uint64_t kw_rule_promise(kw_lease_rule *rule, uint64_t now_ms);
+
+#endif

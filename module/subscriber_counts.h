@@ -1,0 +1,24 @@
+/* The pub/sub subscribers behind the proxies. */
+#ifndef KW_MODULE_SUBSCRIBER_COUNTS_H
+#define KW_MODULE_SUBSCRIBER_COUNTS_H
+
+#include "module/lib/text.h"
+#include "module/server/api.h"
+
+void kw_channels_init(rm_context *context);
+rm_command_fn kw_pubsub_command;
+/* Removes the weights of the client's subscriptions. */
+void kw_channels_forget_client(uint64_t client_id);
+/* Tells the other nodes in which slots workers listen, if those may move. Call it before and after each sleep. */
+void kw_channels_tick(void);
+void kw_channels_on_setslot(int slot, kw_text action);
+void kw_channels_on_role_change(void);
+/* Returns true if an SPUBLISH, or else a script, must be rejected while the slot's subscribers move. */
+bool kw_channels_hold(int slot, bool is_message);
+/* Returns false if kw_channels_hold() would accept every script. */
+bool kw_channels_may_hold(void);
+/* Sends a message to its carriers in the slot. Returns the number of clients, or -1 if it must be sent again later. */
+long long kw_channels_publish(rm_context *context, int slot, kw_text channel, kw_text message);
+void kw_channels_print_info(rm_info_context *info);
+
+#endif

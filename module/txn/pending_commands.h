@@ -1,0 +1,38 @@
+/* Commands that have passed the filter but have not run yet: those inside MULTI, and those of blocked clients. */
+#ifndef KW_MODULE_TXN_PENDING_COMMANDS_H
+#define KW_MODULE_TXN_PENDING_COMMANDS_H
+
+#include "module/lib/text.h"
+#include "module/server/api.h"
+
+/* An open MULTI. */
+typedef struct {
+    uint64_t lock_changes; /* kw_locks_count_changes() at the time of MULTI */
+    int slot;              /* KW_NO_SLOT until a command with a key is queued */
+    bool needs_node;       /* conflicts with a lock in any slot */
+    int message_slot;      /* of a queued SPUBLISH, or KW_NO_SLOT */
+} kw_multi;
+
+/* How many clients have a transaction or a blocking command, in total and by a hash of their ID. Read-only. */
+enum { KW_CLIENT_BUCKETS = 4096 };
+extern int kw_tracked_clients;
+extern uint32_t kw_client_buckets[KW_CLIENT_BUCKETS];
+
+static inline bool kw_client_may_be_tracked(uint64_t id) {
+    return kw_client_buckets[id % KW_CLIENT_BUCKETS] > 0;
+}
+
+void kw_clients_init(void);
+/* Forgets the client's transaction and blocking command. */
+void kw_client_forget(uint64_t id);
+/* Returns the client's open transaction, or NULL. It stays valid until kw_client_forget(). */
+kw_multi *kw_multi_find(uint64_t id);
+void kw_multi_begin(uint64_t id);
+/* Replaces the client's blocking command with this one, and copies its keys. With argc 0, only forgets the old one. */
+void kw_waiter_set(uint64_t id, rm_string **argv, int argc);
+/* Unblocks the clients that wait on the key, or would push to it. Returns their number, or -1 on failure. */
+long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destination);
+/* Likewise for all keys that pass the test. */
+long long kw_waiters_unblock_all(rm_context *context, bool (*test)(kw_text key));
+
+#endif

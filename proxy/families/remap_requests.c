@@ -1,0 +1,252 @@
+/* Recovers the client's command from the frame that was sent, so that no other request pays for a copy. */
+#include "proxy/families/remap_requests.h"
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/resp/command.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "lua/rewrite/original_args.h"
+#include "proxy/core/worker.h"
+#include "proxy/dispatch/key_mapping.h"
+#include "proxy/dispatch/run.h"
+#include "proxy/locks/fenced_command.h"
+#include "proxy/request/active.h"
+#include "proxy/request/blocking.h"
+#include "proxy/request/complete.h"
+#include "proxy/request/disconnect.h"
+#include "proxy/request/fan_out.h"
+#include "proxy/session/transaction.h"
+
+static void copy_frame(const struct kw_request *req, struct kw_str *out) {
+    struct kw_arg first = kw_frame_chunk(&req->frame);
+    kw_str_append(out, first.data, first.len);
+    kw_outq_append_to(&req->frame.rest, 0, out);
+}
+
+/* What the keys of some commands are like. */
+struct key_survey {
+    bool has_outdated;
+    bool mixes_databases; /* in one command, which is how MOVE and COPY are sent inside MULTI */
+    int database;         /* of the last key, or -1 */
+};
+
+static void survey_command(struct key_survey *survey, const struct kw_arg *argv, size_t argc) {
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    if (cmd) (void)kw_command_keys(cmd, argv, argc, &keys);
+    for (unsigned i = 0; i < keys.count; i++) {
+        struct kw_arg key = argv[keys.pos[i]];
+        int database = (int)kw_namespace_database_of(key.data, key.len);
+        survey->has_outdated |= kw_namespace_is_outdated(key);
+        survey->mixes_databases |= i > 0 && database != survey->database;
+        survey->database = database;
+    }
+    kw_key_positions_deinit(&keys);
+}
+
+static struct key_survey survey_frames(const struct kw_str *text) {
+    struct key_survey survey = {.database = -1};
+    struct kw_arg frames = {text->data, text->len}, *argv = NULL;
+    for (size_t argc; (argc = kw_request_next_argv(&frames, &argv));) survey_command(&survey, argv, argc);
+    kw_free(argv);
+    return survey;
+}
+
+/* ---- Parts */
+
+/* A part has only keys and values, and may now need several slots. */
+static void resend_part(struct kw_worker *worker, struct kw_request *part) {
+    KW_ASSERT(part->flags & KW_REQF_WITHDRAWN);
+    struct kw_str frame = {0}, renamed = {0};
+    struct kw_arg *argv = NULL;
+    struct kw_plan plan;
+    copy_frame(part, &frame);
+    struct kw_arg rest = {frame.data, frame.len};
+    if (part->parent->group->is_split && survey_frames(&frame).has_outdated) {
+        size_t argc = kw_request_next_argv(&rest, &argv);
+        kw_str_resp_array(&renamed, argc);
+        for (size_t i = 0; i < argc; i++) {
+            if (i == 0 || (i - 1) % (size_t)part->cmd->key_step)
+                kw_str_resp_bulk(&renamed, argv[i].data, argv[i].len);
+            else
+                kw_namespace_append_current(argv[i], &renamed);
+        }
+        rest = (struct kw_arg){renamed.data, renamed.len};
+        (void)kw_request_next_argv(&rest, &argv);
+        kw_planner_plan(worker->planner, part->cmd, argv, argc, &plan);
+        kw_split_again(part, &plan, argv, (struct kw_arg){renamed.data, renamed.len});
+    } else {
+        kw_dispatch_resume(part);
+    }
+    kw_free(argv);
+    kw_str_deinit(&frame);
+    kw_str_deinit(&renamed);
+}
+
+/* Appends pointers to the withdrawn parts. Sending the last one may free them all. */
+static void list_withdrawn(const struct kw_group *group, struct kw_str *out) {
+    for (struct kw_request *const *part = group->parts; part < group->parts + group->part_count; part++) {
+        if ((*part)->group) list_withdrawn((*part)->group, out);
+        if ((*part)->flags & KW_REQF_WITHDRAWN) kw_str_append(out, (const void *)part, sizeof(struct kw_request *));
+    }
+}
+
+/* ---- Commands */
+
+/* A request's commands, as they were sent. */
+struct sent {
+    const struct kw_request *req;
+    struct kw_str frames;
+    struct kw_args fence; /* the words to put in front of each command, or none */
+};
+
+static unsigned database_of(const struct kw_request *req) {
+    return req->group ? req->group->database : req->ns == KW_NAMESPACE_FAMILIES ? 0 : req->ns;
+}
+
+static bool has_own_deadline(const struct kw_request *req) {
+    return req->cmd->flags & KW_CMD_BLOCKING && !req->skip_total && req->until_us;
+}
+
+/* Selects the database of a command, and returns the namespace of its names. A transaction can have several. */
+static unsigned select_database(struct kw_session *session, const struct kw_request *req, const struct kw_arg *argv,
+                                size_t argc) {
+    struct key_survey survey = {.database = -1};
+    if (req->skip_total && database_of(req)) survey_command(&survey, argv, argc);
+    kw_session_select(session, survey.database < 0 ? database_of(req) : (unsigned)survey.database);
+    return req->has_call ? 0 : database_of(req) ? session->pipeline.ns : req->ns;
+}
+
+/* Runs a command that the client was already allowed to run. Returns false if it must wait. */
+static bool run_original(struct kw_session *session, const struct sent *sent, const struct kw_arg *argv, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    struct kw_original_args original;
+    struct kw_mapped_command command = {0};
+    struct kw_str text = {0}, error = {0};
+    kw_original_args_init(&original, worker->scripts.cache, select_database(session, sent->req, argv, argc), argv,
+                          argc);
+    const struct kw_command *cmd = kw_command_resolve(original.argv, original.argc);
+    size_t words = cmd->traits & KW_TRAIT_MULTI_NOW ? 0 : sent->fence.argc;
+    if (words) cmd = kw_command_resolve(sent->fence.argv, words);
+    struct kw_mapping mapping = {.worker = worker, .cmd = cmd, .out = &command, .error = &error};
+    kw_str_resp_array(&text, words + original.argc);
+    kw_resp_args(&text, sent->fence.argv, words);
+    kw_resp_args(&text, original.argv, original.argc);
+    kw_original_args_deinit(&original);
+    kw_str_clear(&worker->scratch);
+    bool is_parsed = kw_mapping_replace(&mapping, cmd, &text);
+    bool taken = !is_parsed || kw_command_run_wrapped(session, cmd, &command.frame, command.argc);
+    if (!is_parsed) kw_session_close(session);
+    kw_mapped_command_deinit(&command);
+    kw_str_deinit(&error);
+    return taken;
+}
+
+/* Only the last command replies, which is the EXEC of a transaction. */
+static bool run_frames(struct kw_session *session, const struct sent *sent) {
+    const struct kw_request *req = sent->req;
+    struct kw_arg frames = {sent->frames.data, sent->frames.len};
+    size_t first = kw_request_first_arg(req);
+    struct kw_arg *argv = NULL;
+    bool taken = true;
+    for (size_t argc; taken && !session->pipeline.closing && (argc = kw_request_next_argv(&frames, &argv));) {
+        session->pipeline.reply_off = frames.len > 0 || req->flags & KW_REQF_SILENT;
+        taken = run_original(session, sent, argv + first, argc - first);
+    }
+    kw_transaction_discard(session);
+    kw_free(argv);
+    return taken;
+}
+
+/* Runs the frames in the state that the client had when it sent them, although it may have sent more since. */
+static bool run_as_before(struct kw_session *session, const struct sent *sent) {
+    const struct kw_request *req = sent->req;
+    struct kw_pipeline *pipeline = &session->pipeline;
+    const struct kw_session now = *session;
+    session->transaction = NULL;
+    pipeline->reply_skip = false;
+    pipeline->caches = req->flags & KW_REQF_CACHED;
+    if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
+    bool taken = run_frames(session, sent);
+    if (taken && now.cold && now.cold->pipeline.capture && pipeline->queue_head)
+        pipeline->queue_head->flags |= KW_REQF_NAMES; /* buffers the entire reply */
+    kw_session_select(session, now.pipeline.database);
+    session->transaction = now.transaction;
+    session->queued_write = now.queued_write;
+    session->permissions_changed = now.permissions_changed;
+    pipeline->reply_off = now.pipeline.reply_off;
+    pipeline->reply_skip = now.pipeline.reply_skip;
+    pipeline->caches = now.pipeline.caches;
+    if (!taken) pipeline->hold = now.pipeline.hold;
+    return taken;
+}
+
+/* Makes request-timeout count from the original request. Otherwise, each change of the families would restart it. */
+static void inherit_start(struct kw_request *req, uint64_t start_us) {
+    if (req->start_us > start_us) req->start_us = start_us;
+    for (uint32_t i = 0; req->group && i < req->group->part_count; i++) inherit_start(req->group->parts[i], start_us);
+}
+
+/* The command runs with an empty queue, as if nothing had been sent after it. The rest is then attached again. */
+static void replace_head(struct kw_session *session, const struct sent *sent) {
+    struct kw_pipeline *pipeline = &session->pipeline;
+    struct kw_request *head = pipeline->queue_head, *rest = head, *tail = pipeline->queue_tail;
+    KW_ASSERT(head == sent->req);
+    pipeline->queue_head = pipeline->queue_tail = NULL;
+    if (run_as_before(session, sent) && !pipeline->closing) {
+        bool blocks = head->flags & KW_REQF_UNBOUNDED || has_own_deadline(head);
+        if (pipeline->queue_tail && !blocks) inherit_start(pipeline->queue_tail, head->start_us);
+        rest = head->queue_next;
+        kw_release_unlinked(pipeline, head);
+    }
+    if (!rest) return;
+    *(pipeline->queue_tail ? &pipeline->queue_tail->queue_next : &pipeline->queue_head) = rest;
+    pipeline->queue_tail = tail;
+    pipeline->wait_idle = true;
+    if (pipeline->closing)
+        kw_release_all(pipeline);
+    else if (pipeline->queue_head != head)
+        kw_request_emit_ready(pipeline);
+}
+
+/* Returns true if the request must be mapped again. */
+static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct sent *sent) {
+    if (req->fence == KW_FENCED_GATE_ONLY || req->flags & KW_REQF_STREAMED) return false;
+    if (has_own_deadline(req)) kw_blocking_begin(worker, req); /* deducts the time that it has waited */
+    if (req->fence)
+        kw_fenced_restore(req, &sent->fence, &sent->frames);
+    else
+        copy_frame(req, &sent->frames);
+    bool is_cross_slot = req->flags & KW_REQF_LOCAL;
+    if (is_cross_slot && req->skip_total) kw_str_append_text(&sent->frames, KW_RESP_EXEC);
+    struct key_survey survey = survey_frames(&sent->frames);
+    if (is_cross_slot || req->group) return true;
+    return !survey.mixes_databases && (survey.has_outdated || (database_of(req) == 0 && req->slot >= 0));
+}
+
+static void replay_head(struct kw_session *session, struct kw_request *head) {
+    struct sent sent = {.req = head};
+    if (read_sent(session->worker, head, &sent))
+        replace_head(session, &sent);
+    else
+        kw_dispatch_resume(head);
+    kw_str_deinit(&sent.frames);
+    kw_args_deinit(&sent.fence);
+}
+
+void kw_replay(struct kw_session *session) {
+    KW_ASSERT(session->pipeline.has_outdated && !session->pipeline.closing);
+    struct kw_request *head = session->pipeline.queue_head;
+    struct kw_str parts = {0};
+    session->pipeline.has_outdated = head != NULL;
+    if (!head || session->wait_script || session->wait_unpause) return;
+    if (head->group) list_withdrawn(head->group, &parts);
+    if (head->flags & KW_REQF_WITHDRAWN || (parts.len && kw_dispatch_must_repeat(head))) {
+        replay_head(session, head);
+    } else {
+        for (size_t i = 0; i < parts.len / sizeof(struct kw_request *); i++)
+            resend_part(session->worker, ((struct kw_request **)parts.data)[i]);
+    }
+    kw_str_deinit(&parts);
+}

@@ -1,0 +1,44 @@
+/*
+ * Converts a client's session to a record of fields and values, and back. A session can move when it has no requests in
+ * flight and no state on a backend connection. Worker thread only.
+ */
+#ifndef KW_PROXY_RESTART_CLIENT_STATE_H
+#define KW_PROXY_RESTART_CLIENT_STATE_H
+
+#include <stdbool.h>
+
+#include "base/arg.h"
+
+struct kw_session;
+struct kw_worker;
+
+/* Returns false for a session that must be drained instead, such as a TLS connection. */
+bool kw_client_can_move(const struct kw_session *session);
+
+struct kw_settle_options {
+    bool repeat_unblock; /* resend CLIENT UNBLOCK, which may have overtaken its command */
+    bool impatient;      /* break a WATCH, whose EXEC will return nil, and requeue a wait for a lock */
+};
+
+/*
+ * Returns true if a session that is marked as `departing` can move now. Cancels a blocked command and returns it to the
+ * input, with the rest of its timeout. Call it repeatedly.
+ */
+bool kw_client_settle(struct kw_session *session, const struct kw_settle_options *options);
+
+/* Append the fields for kw_client_restore() and for kw_client_attach(), respectively. */
+void kw_client_save(const struct kw_session *session, struct kw_args *record);
+void kw_client_save_connection(const struct kw_session *session, struct kw_args *record);
+
+/*
+ * Creates a session without a socket. Returns NULL, after logging the reason, if the current configuration does not
+ * allow its user, database or subscriptions.
+ */
+struct kw_session *kw_client_restore(struct kw_worker *worker, const struct kw_arg *record, size_t count);
+/* Gives a restored session its socket, and starts serving it. Takes ownership of `fd`. */
+void kw_client_attach(struct kw_session *session, int fd, const struct kw_arg *record, size_t count);
+
+/* Returns the client ID in a record, or 0. */
+uint64_t kw_client_record_id(const struct kw_arg *record, size_t count);
+
+#endif

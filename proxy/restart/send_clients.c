@@ -1,0 +1,310 @@
+/*
+ * The old process's side of the lanes. Each step marks a few sessions as departing, so that they start no new commands,
+ * and sends those that have settled. Moving a few at a time keeps each client's pause independent of their number.
+ *
+ * A record and its socket are kept until the new process acknowledges them. If a lane closes first, the new process has
+ * not used the socket, and the client is restored here. Subscribers move in batches, with a cut (pubsub/restart_cut.h).
+ */
+#include <sys/queue.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/log.h"
+#include "base/net/channel.h"
+#include "base/net/descriptors.h"
+#include "base/random.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
+#include "proxy/pubsub/restart_cut.h"
+#include "proxy/restart/client_state.h"
+#include "proxy/restart/lanes.h"
+#include "proxy/session/session.h"
+
+enum {
+    STEP_MS = 1,
+    SLOW_STEP_MS = 5,       /* once only stragglers are left */
+    MARKS_PER_STEP = 64,    /* sessions */
+    UNACKED_MAX = 128,      /* records; no more sessions are marked beyond this */
+    SETTLE_US = 250 * 1000, /* a marked session that takes longer is a straggler */
+    UNBLOCK_STEPS = 16,     /* between repetitions of CLIENT UNBLOCK */
+};
+
+/* A client that the new process has not acknowledged yet. */
+struct parcel {
+    STAILQ_ENTRY(parcel) entry;
+    struct kw_args record;
+    int fd; /* owned */
+    bool subscribed;
+    uint64_t sent_us;
+};
+
+struct lane {
+    struct kw_sender *sender;
+    int fd;                     /* owned until the channel exists */
+    struct kw_channel *channel; /* owned; NULL once closed */
+    STAILQ_HEAD(, parcel) unacked;
+};
+
+struct kw_sender {
+    struct kw_worker *worker;
+    struct kw_handover *handover; /* borrowed */
+    uv_timer_t timer;
+    unsigned steps;
+    uint64_t marked_us; /* when a session was last marked */
+    size_t unacked;
+    bool settled;
+    uint64_t ended_us; /* when END was sent; 0: not yet */
+    struct {
+        struct kw_cut *cut; /* owned; NULL if no batch is open */
+        uint64_t id, deadline_us;
+        struct lane *lane; /* NULL until the new process has been told */
+    } batch;
+    size_t next_lane, lane_count;
+    struct lane lanes[];
+};
+
+static struct lane *pick_lane(struct kw_sender *sender) {
+    return &sender->lanes[sender->next_lane++ % sender->lane_count];
+}
+
+/* Sends the client and closes its session here. Returns false, and keeps it, if no descriptor is free. */
+static bool send_client(struct lane *lane, struct kw_session *session) {
+    KW_ASSERT(!lane->sender->ended_us && session->pipeline.inflight == 0);
+    int fd = kw_descriptors_copy(kw_stream_fd(&session->stream));
+    if (fd < 0) return false;
+    struct parcel *parcel = kw_malloc(sizeof(*parcel));
+    *parcel =
+        (struct parcel){.fd = fd, .subscribed = session->subscribed, .sent_us = kw_worker_now_us(session->worker)};
+    kw_client_save(session, &parcel->record);
+    kw_client_save_connection(session, &parcel->record);
+    kw_session_close(session);
+    STAILQ_INSERT_TAIL(&lane->unacked, parcel, entry);
+    lane->sender->unacked++;
+    kw_channel_record(lane->channel, fd, parcel->subscribed ? "ATTACH" : "CLIENT", &parcel->record);
+    return true;
+}
+
+/* Removes the lane's oldest record. A subscriber is never restored, because it has missed messages. */
+static void pop_parcel(struct lane *lane, bool restore) {
+    KW_ASSERT(lane->sender->unacked > 0);
+    struct parcel *parcel = STAILQ_FIRST(&lane->unacked);
+    const struct kw_args *record = &parcel->record;
+    STAILQ_REMOVE_HEAD(&lane->unacked, entry);
+    lane->sender->unacked--;
+    struct kw_session *session =
+        restore && !parcel->subscribed ? kw_client_restore(lane->sender->worker, record->argv, record->argc) : NULL;
+    if (session) {
+        kw_client_attach(session, parcel->fd, record->argv, record->argc);
+    } else {
+        kw_descriptors_close_copy(parcel->fd);
+    }
+    kw_args_deinit(&parcel->record);
+    kw_free(parcel);
+}
+
+/* ---- subscribers */
+
+static void batch_add(struct kw_sender *sender, struct kw_session *session) {
+    if (!sender->batch.cut) {
+        sender->batch.id = kw_random_u64();
+        sender->batch.cut = kw_cut_new(sender->worker, KW_CUT_SENDER, sender->batch.id);
+        sender->batch.deadline_us = kw_worker_now_us(sender->worker) + kw_request_timeout_us(sender->worker);
+    }
+    kw_cut_add(sender->batch.cut, session);
+}
+
+static void batch_announce(struct kw_sender *sender) {
+    KW_ASSERT(sender->batch.cut && !sender->batch.lane);
+    struct lane *lane = sender->batch.lane = pick_lane(sender);
+    kw_channel_command(lane->channel, -1, "CUT %llu", (unsigned long long)sender->batch.id);
+    for (struct kw_session *session = NULL; (session = kw_cut_next(sender->batch.cut, session));) {
+        struct kw_args record = {0};
+        kw_client_save(session, &record);
+        kw_channel_record(lane->channel, -1, "SUBSCRIBER", &record);
+        kw_args_deinit(&record);
+    }
+    kw_channel_command(lane->channel, -1, "PUBLISH");
+}
+
+/* Ends the batch. With `disconnect`, closes the sessions that are left, so that they never miss messages silently. */
+static void batch_end(struct kw_sender *sender, bool disconnect) {
+    KW_ASSERT(sender->batch.cut);
+    struct lane *lane = sender->batch.lane;
+    unsigned closed = 0;
+    for (struct kw_session *session; disconnect && (session = kw_cut_next(sender->batch.cut, NULL)); closed++)
+        kw_session_close(session);
+    if (closed) {
+        kw_log(KW_LOG_WARNING,
+               "Disconnected %u subscriber%s that the hot restart could not hand over without losing messages. Check "
+               "that all shards are reachable.",
+               closed, closed == 1 ? "" : "s");
+    }
+    if (lane && lane->channel) kw_channel_command(lane->channel, -1, "UNCUT");
+    kw_cut_free(sender->batch.cut);
+    sender->batch.cut = NULL;
+    sender->batch.lane = NULL;
+}
+
+static void batch_step(struct kw_sender *sender) {
+    struct kw_cut *cut = sender->batch.cut;
+    if (sender->batch.lane && kw_cut_is_complete(cut)) {
+        for (struct kw_session *session = kw_cut_next(cut, NULL), *next; session; session = next) {
+            next = kw_cut_next(cut, session);
+            bool unchanged = !session->pipeline.input_closed && session->pipeline.inflight == 0;
+            if (unchanged) send_client(sender->batch.lane, session);
+        }
+        batch_end(sender, true);
+    } else if (kw_worker_now_us(sender->worker) >= sender->batch.deadline_us) {
+        batch_end(sender, kw_cut_has_begun(cut)); /* otherwise nothing was missed, and a later batch tries again */
+    } else if (!sender->batch.lane && kw_cut_prepare(cut)) {
+        batch_announce(sender);
+    }
+}
+
+/* ---- steps */
+
+/* Marks and sends sessions. Returns true if none that can move is left. */
+static bool move_sessions(struct kw_sender *sender) {
+    uint64_t now_us = kw_worker_now_us(sender->worker);
+    struct kw_settle_options options = {.repeat_unblock = ++sender->steps % UNBLOCK_STEPS == 0,
+                                        .impatient = now_us >= sender->handover->impatient_us};
+    unsigned marks = sender->unacked < UNACKED_MAX ? MARKS_PER_STEP : 0;
+    bool batch_is_open = sender->batch.cut != NULL, done = true;
+    for (struct kw_session *session = sender->worker->sessions, *next; session; session = next) {
+        next = session->next;
+        if (!kw_client_can_move(session)) {
+            if (session->departing) kw_session_set_departing(session, false);
+            continue;
+        }
+        if (!session->departing) {
+            sender->marked_us = now_us;
+            if (marks-- == 0) return false;
+            kw_session_set_departing(session, true);
+        }
+        if ((session->subscribed && batch_is_open) || !kw_client_settle(session, &options)) {
+            done = false;
+        } else if (session->subscribed) {
+            batch_add(sender, session);
+        } else {
+            done &= send_client(pick_lane(sender), session);
+        }
+    }
+    return done;
+}
+
+/* Stops moving clients, and resumes those that are left. The new process closes each lane after its last record. */
+static void end_lanes(struct kw_sender *sender) {
+    if (sender->ended_us) return;
+    sender->ended_us = kw_worker_now_us(sender->worker);
+    if (sender->batch.cut) batch_end(sender, kw_cut_has_begun(sender->batch.cut));
+    for (struct kw_session *session = sender->worker->sessions; session; session = session->next) {
+        if (session->departing) kw_session_set_departing(session, false);
+    }
+    for (size_t i = 0; i < sender->lane_count; i++) {
+        if (sender->lanes[i].channel) kw_channel_command(sender->lanes[i].channel, -1, "END");
+    }
+}
+
+static void close_lane(struct lane *lane, bool restore) {
+    kw_channel_close(lane->channel);
+    lane->channel = NULL;
+    while (!STAILQ_EMPTY(&lane->unacked)) pop_parcel(lane, restore);
+}
+
+static void mark_settled(struct kw_sender *sender) {
+    if (!sender->settled) sender->handover->settled++;
+    sender->settled = true;
+}
+
+static void on_timer_closed(uv_handle_t *timer) {
+    kw_free(timer->data);
+}
+
+/* Unacknowledged clients are closed, because the new process may still start to serve them. */
+void kw_lanes_stop_sending(struct kw_worker *worker) {
+    struct kw_sender *sender = worker->restart.sender;
+    if (!sender) return;
+    end_lanes(sender);
+    for (size_t i = 0; i < sender->lane_count; i++) close_lane(&sender->lanes[i], false);
+    mark_settled(sender);
+    sender->handover->finished++;
+    worker->restart.sender = NULL;
+    uv_close((uv_handle_t *)&sender->timer, on_timer_closed);
+}
+
+static void step_sending(struct kw_sender *sender, uint64_t now_us) {
+    struct kw_worker *worker = sender->worker;
+    if (sender->handover->canceled || worker->draining) {
+        end_lanes(sender);
+        return;
+    }
+    bool overdue = now_us >= sender->handover->deadline_us;
+    bool done = overdue || (move_sessions(sender) && LIST_EMPTY(&worker->restart.receivers));
+    if (sender->batch.cut) batch_step(sender);
+    if (sender->batch.cut || sender->unacked) return;
+    if (done || now_us - sender->marked_us >= SETTLE_US) mark_settled(sender);
+    if (done) end_lanes(sender);
+}
+
+static void on_step(uv_timer_t *timer) {
+    struct kw_sender *sender = timer->data;
+    struct kw_worker *worker = sender->worker;
+    uint64_t now_us = kw_worker_now_us(worker), stall_us = sender->handover->stall_us;
+    bool any_open = false;
+    KW_ASSERT(worker->restart.sender == sender);
+    if (!sender->ended_us) step_sending(sender, now_us);
+    /* Close the sockets of the sent clients now. Otherwise a pending write could continue in the next poll. */
+    kw_session_flush_all(worker);
+    kw_worker_wake(worker);
+    for (size_t i = 0; i < sender->lane_count; i++) {
+        const struct parcel *oldest = STAILQ_FIRST(&sender->lanes[i].unacked);
+        any_open |= sender->lanes[i].channel != NULL;
+        if (oldest && now_us - oldest->sent_us >= stall_us) sender->handover->broken = true;
+    }
+    if (sender->settled) uv_timer_set_repeat(timer, SLOW_STEP_MS);
+    uint64_t last_us = sender->ended_us ? sender->ended_us : sender->handover->deadline_us;
+    if (!any_open || now_us >= last_us + 2 * stall_us) kw_lanes_stop_sending(worker);
+}
+
+static void on_message(void *ctx, struct kw_channel_message *message) {
+    struct lane *lane = ctx;
+    if (!kw_arg_equals(message->argv[0], "ACK") || STAILQ_EMPTY(&lane->unacked)) return;
+    pop_parcel(lane, false);
+    lane->sender->handover->moved++;
+}
+
+static void on_end(void *ctx) {
+    struct lane *lane = ctx;
+    if (!lane->sender->ended_us) lane->sender->handover->broken = true;
+    close_lane(lane, true);
+    end_lanes(lane->sender);
+}
+
+static void start(struct kw_worker *worker, void *ctx) {
+    static const struct kw_channel_ops ops = {on_message, on_end};
+    KW_ASSERT(!worker->restart.sender);
+    struct kw_sender *sender = worker->restart.sender = ctx;
+    for (size_t i = 0; i < sender->lane_count; i++) {
+        struct lane *lane = &sender->lanes[i];
+        lane->channel = kw_channel_new(lane->fd);
+        kw_channel_start(lane->channel, &worker->loop, &ops, lane);
+    }
+    sender->marked_us = kw_worker_now_us(worker);
+    uv_timer_init(&worker->loop, &sender->timer);
+    sender->timer.data = sender;
+    uv_timer_start(&sender->timer, on_step, STEP_MS, STEP_MS);
+}
+
+void kw_lanes_send(struct kw_worker *worker, struct kw_handover *handover, const int *fds, size_t count) {
+    KW_ASSERT(count > 0);
+    struct kw_sender *sender = kw_calloc(1, sizeof(*sender) + count * sizeof(sender->lanes[0]));
+    sender->worker = worker;
+    sender->handover = handover;
+    sender->lane_count = count;
+    for (size_t i = 0; i < count; i++) {
+        sender->lanes[i] = (struct lane){.sender = sender, .fd = fds[i]};
+        STAILQ_INIT(&sender->lanes[i].unacked);
+    }
+    bool posted = kw_mailbox_call(&worker->mailbox, start, sender);
+    KW_ASSERT(posted); /* no restart begins during a shutdown */
+}

@@ -1,0 +1,46 @@
+/* The input state of a client, shared by input.c, which parses commands, and dispatch/run.c, which runs them. */
+#ifndef KW_PROXY_SESSION_INPUT_H
+#define KW_PROXY_SESSION_INPUT_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/buffer.h"
+#include "base/resp/request.h"
+#include "proxy/core/pipeline.h"
+
+struct kw_command;
+
+/* A large payload of the frame being received. */
+struct kw_big {
+    size_t at; /* offset in the partial-frame buffer where it belongs */
+    struct kw_outq data;
+};
+
+/* A partially received frame, and the buffered input after it. */
+struct kw_intake {
+    struct kw_request_parse parse;
+    struct kw_chunk *partial; /* owned; the frame's bytes without its large payloads */
+    struct kw_big *bigs;      /* owned; one per large argument, in order */
+    unsigned big_count;
+    size_t big_left;         /* remaining bytes of the current payload */
+    size_t big_bytes;        /* total size of `bigs` */
+    struct kw_upload upload; /* streaming state; the pipeline points to it */
+    bool streaming;          /* the frame is being streamed or discarded */
+    bool ready;              /* the frame in `partial` is complete and waiting to run */
+    struct kw_outq backlog;  /* received but not parsed yet */
+    uint64_t received_us;    /* when the backlog's first byte arrived */
+};
+
+/* A complete command, as passed to kw_session_reader.frame. */
+struct kw_frame_source {
+    const struct kw_request_parse *parse;
+    const char *base;       /* the frame's first byte */
+    struct kw_chunk *chunk; /* holds the frame at `off` */
+    size_t off;
+    size_t len;
+    struct kw_big *bigs;
+    unsigned big_count;
+    const struct kw_command *original_cmd; /* the client's command if another is sent instead, or NULL */
+};
+#endif

@@ -1,0 +1,26 @@
+/*
+ * Samples the keys of cross-slot operations, and sends the samples to the metadata leader once per second. The leader
+ * learns key families from them (cluster/family_learning/learner.h), and its reply has the results. Without a metadata
+ * service, the proxy evaluates its own samples. All workers share one instance. Thread-safe.
+ */
+#ifndef KW_PROXY_TXN_KEY_SAMPLING_H
+#define KW_PROXY_TXN_KEY_SAMPLING_H
+
+#include "proxy/session/call.h"
+
+struct kw_advice;
+struct kw_plan;
+
+struct kw_advice *kw_advice_new(void);
+void kw_advice_free(struct kw_advice *advice);
+
+/* Call this on every tick of every worker. */
+void kw_advice_tick(struct kw_worker *worker);
+
+/* Appends the latest results in RESP3 for the status page, and requests new ones. */
+void kw_advice_print_latest(struct kw_advice *advice, struct kw_str *out);
+
+/* KEYWAY ADVICE [RESET] */
+kw_command_handler kw_cmd_keyway_advice;
+
+#endif
