@@ -12,8 +12,8 @@
 
 #include "base/alloc.h"
 #include "base/net/descriptors.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/value_reader.h"
 
 struct outgoing {
     STAILQ_ENTRY(outgoing) entry;

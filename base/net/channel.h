@@ -1,6 +1,6 @@
 /*
  * Messages between two processes, over a connected Unix stream socket. A message is a command in RESP, as
- * base/resp/command.h builds it, and may carry one file descriptor. A channel belongs to one thread.
+ * base/resp/command_writer.h builds it, and may carry one file descriptor. A channel belongs to one thread.
  */
 #ifndef KW_BASE_NET_CHANNEL_H
 #define KW_BASE_NET_CHANNEL_H

@@ -9,7 +9,7 @@
 #include <stdint.h>
 
 #include "base/buffer.h"
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 #include "base/str.h"
 #include "bench/load/nodes.h"
 

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 #include "bench/load/load.h"
 #include "bench/load_meta/link.h"
 

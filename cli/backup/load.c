@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cli/backup/rdb.h"
 
 enum {

@@ -12,7 +12,7 @@
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
 enum { FIRST_DELAY_MS = 100, LONGEST_DELAY_MS = 5000 };

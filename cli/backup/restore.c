@@ -19,7 +19,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/file.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cli/backup/archive.h"
 #include "cli/backup/load.h"
 #include "cli/backup/primaries.h"

@@ -10,7 +10,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/lib/process.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
 enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000, ARGS_MAX = 4 };

@@ -12,9 +12,9 @@
 #include "cli/connect/link.h"
 #include "cli/lib/dry_run.h"
 #include "cli/lib/report.h"
-#include "cluster/nodes/lock_module.h"
 #include "cluster/nodes/node_config.h"
 #include "cluster/nodes/releases.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
 enum { HINT_SIZE = 192, FIELDS_BEFORE_SLOTS = 8 };

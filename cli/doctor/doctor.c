@@ -15,7 +15,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
 

@@ -9,8 +9,8 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cluster/nodes/lock_module.h"
 #include "cluster/nodes/releases.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
 enum { NAMED_MAX = 4 }; /* subjects listed in a sentence; the rest are only counted */

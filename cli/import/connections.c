@@ -12,7 +12,7 @@
 #include "cli/import/job.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 30000, STALL_MS = 1000, RETRY_MS = 20 };

@@ -16,7 +16,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
 enum { UNKNOWN_BYTES = 1024 * 1024, REPEATS_MAX = 10, ATTEMPTS_IN_PARTS = 2, THROTTLE_MAX_US = 1000 * 1000 };

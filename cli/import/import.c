@@ -9,7 +9,7 @@
 #include "cli/import/cutover.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 
 enum { TIMEOUT_MS = 30000, NAME_SIZE = 512 };
 enum { COPY = 1, VERIFY = 2 }; /* actions */

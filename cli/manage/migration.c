@@ -20,7 +20,7 @@
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/numbered_databases.h"
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 #include "cluster/migration/slot_set.h"
 #include "cluster/redis_reply.h"
 
@@ -168,7 +168,7 @@ void kw_cli_migration_add_arg(const char *arg) {
     kw_cli_migration.argv[kw_cli_migration.count++] = arg;
 }
 
-/* Returns the number after "name=" in the text of an operation (cluster/migration/operation.c), or 0. */
+/* Returns the number after "name=" in the text of an operation (cluster/migration/operation_record.c), or 0. */
 static unsigned long long field(const char *text, const char *name) {
     char prefix[32];
     int len = snprintf(prefix, sizeof(prefix), "%s=", name);

@@ -8,7 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cli/command/command.h"
 #include "cli/connect/key_names.h"
 #include "cli/lib/format.h"

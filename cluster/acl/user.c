@@ -1,4 +1,5 @@
-/* Builds ACL users from rules, verifies passwords, and tracks quotas. Command, key and channel rules are in selector.c.
+/* Builds ACL users from rules, verifies passwords, and tracks quotas. Command, key and channel rules are in
+ * permission_rules.c.
  */
 #include "cluster/acl/user.h"
 

@@ -10,8 +10,8 @@
 
 #include "base/digest.h"
 #include "base/str.h"
+#include "cluster/acl/permission_rules.h"
 #include "cluster/acl/quota.h"
-#include "cluster/acl/selector.h"
 
 #define KW_DEFAULT_USER "default"
 

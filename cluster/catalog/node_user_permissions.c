@@ -10,7 +10,7 @@
 
 #include "base/base.h"
 #include "base/random.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cluster/catalog/serving.h"
 
 /*

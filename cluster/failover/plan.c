@@ -19,7 +19,7 @@
 
 #include <string.h>
 
-#include "cluster/failover/in_sync.h"
+#include "cluster/failover/in_sync_rules.h"
 #include "cluster/failover/promotion_candidates.h"
 #include "cluster/failover/witness.h"
 

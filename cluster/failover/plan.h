@@ -11,7 +11,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "cluster/failover/operation.h"
+#include "cluster/failover/operation_record.h"
 #include "cluster/nodes/node_info.h"
 
 /* A node in the committed slot map. */

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cluster/failover/in_sync.h"
+#include "cluster/failover/in_sync_rules.h"
 #include "cluster/failover/witness.h"
 
 enum { ABSENT_MS = 2000 }; /* how long a restarted primary with all of its data waits for an unresponsive replica */

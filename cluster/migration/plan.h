@@ -8,7 +8,7 @@
 #ifndef KW_CLUSTER_MIGRATION_PLAN_H
 #define KW_CLUSTER_MIGRATION_PLAN_H
 
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 
 enum {
     /* A command that arrives later than this has no effect, so nothing is in flight after this time. */

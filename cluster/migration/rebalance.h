@@ -6,7 +6,7 @@
 #ifndef KW_CLUSTER_MIGRATION_REBALANCE_H
 #define KW_CLUSTER_MIGRATION_REBALANCE_H
 
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 
 struct kw_rebalance_shard {
     const char *id; /* ID of its primary; borrowed */

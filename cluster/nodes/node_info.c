@@ -6,7 +6,7 @@
 
 #include "base/arg.h"
 #include "base/base.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 
 enum { LAST_COMMON_FORMAT = 702 }; /* Redis 7.2 wrote the last format that both Redis and Valkey read */
 

@@ -6,7 +6,7 @@
 
 #include <string.h>
 
-#include "cluster/acl/selector.h"
+#include "cluster/acl/permission_rules.h"
 #include "cluster/redis_reply.h"
 
 /* The first release that was seen to replay without a user. Valkey always reports the Redis version 7.2.4. */

@@ -21,7 +21,7 @@ enum {
     KW_TOPO_ADDR_SIZE = 264,  /* "host:port" including the NUL */
 };
 
-/* A replica's place in its shard's in-sync set, which the metadata service keeps (cluster/failover/in_sync.h). */
+/* A replica's place in its shard's in-sync set, which the metadata service keeps (cluster/failover/in_sync_rules.h). */
 enum kw_sync {
     KW_SYNC_UNKNOWN, /* only in a topology: no slot map lists the node as a replica of this primary */
     KW_SYNC_OUT,     /* it may lack writes of any age; also the value of a primary in a slot map */

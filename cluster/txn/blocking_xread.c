@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/catalog/command.h"
 #include "cluster/txn/coordinator.h"
 

@@ -11,7 +11,7 @@
 
 #include "base/arg.h"
 #include "base/digest.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "base/str.h"
 #include "base/table.h"
 

@@ -4,7 +4,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator_internal.h"
 

@@ -2,7 +2,7 @@
 #include "lua/registry/calls.h"
 
 #include "base/base.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "lua/registry/scripts.h"
 #include "lua/registry/sent_scripts.h"
 

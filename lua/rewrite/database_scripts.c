@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/scripts/embedded.h"

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 

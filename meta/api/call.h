@@ -17,7 +17,7 @@
 #include "base/buffer.h"
 #include "base/net/bind.h"
 #include "base/net/stream.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "base/table.h"
 #include "meta/api/api.h"

@@ -12,7 +12,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/hash.h"
-#include "cluster/failover/operation.h"
+#include "cluster/failover/operation_record.h"
 #include "meta/api/api_internal.h"
 #include "meta/state/operations.h"
 

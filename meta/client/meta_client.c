@@ -20,7 +20,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "base/table.h"
 
 enum {

@@ -12,7 +12,7 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "meta/client/meta_frame.h"
 #include "meta/client/meta_nodes.h"
 

@@ -5,7 +5,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 
 enum { ERROR_TEXT_MAX = 160 };
 

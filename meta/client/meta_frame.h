@@ -1,6 +1,6 @@
 /*
  * Parses the pushes, STATUS member lists and NOTLEADER errors of the metadata service, and converts replies to RESP2.
- * The input is one complete RESP value (base/resp/reply.h) and is otherwise untrusted. Thread-safe.
+ * The input is one complete RESP value (base/resp/reply_scanner.h) and is otherwise untrusted. Thread-safe.
  */
 #ifndef KW_META_CLIENT_META_FRAME_H
 #define KW_META_CLIENT_META_FRAME_H

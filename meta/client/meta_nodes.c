@@ -19,9 +19,9 @@
 #include "base/net/dial.h"
 #include "base/net/stream.h"
 #include "base/random.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
-#include "base/resp/reply.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/reply_scanner.h"
+#include "base/resp/value_reader.h"
 #include "base/secret.h"
 #include "cluster/proxies/lease.h"
 

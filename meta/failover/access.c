@@ -1,6 +1,6 @@
 /*
- * Decides what the service may do, given the access that the Redis nodes grant it (access.h), and describes what is
- * missing.
+ * Decides what the service may do, given the access that the Redis nodes grant it (permissions_and_quotas.h), and
+ * describes what is missing.
  *
  * A shard is "delegated" if one of its nodes denies a command that a safe failover needs. The service then starts no
  * automatic failover there, and enables Redis Cluster's own failover on the nodes that allow it.

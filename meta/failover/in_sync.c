@@ -1,6 +1,6 @@
 /*
- * Keeps each shard's in-sync set in the slot map (cluster/failover/in_sync.h), and passes it to the primary as the
- * members of its lease (module/lease/validity.h). The leader runs this after every change of a probe or of the map.
+ * Keeps each shard's in-sync set in the slot map (cluster/failover/in_sync_rules.h), and passes it to the primary as
+ * the members of its lease (module/lease/validity.h). The leader runs this after every change of a probe or of the map.
  *
  * The primary's members always include the committed set. A replica leaves the map first and the lease second, and
  * joins in the opposite order. A grant follows a quorum read, and is void if the node has had another one since the
@@ -17,7 +17,7 @@
 #include "base/hash.h"
 #include "base/log.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 #include "meta/failover/internal.h"
 #include "meta/state/operations.h"

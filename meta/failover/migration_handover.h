@@ -8,8 +8,8 @@
 #include <stdbool.h>
 
 #include "base/str.h"
-#include "cluster/failover/operation.h"
-#include "cluster/migration/operation.h"
+#include "cluster/failover/operation_record.h"
+#include "cluster/migration/operation_record.h"
 #include "cluster/topology/topology.h"
 #include "meta/state/slot_map.h"
 #include "meta/state/state.h"

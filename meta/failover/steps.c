@@ -7,7 +7,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "lua/scripts/embedded.h"
 #include "meta/failover/internal.h"
 #include "meta/failover/migration_handover.h"

@@ -6,7 +6,7 @@
 
 #include "base/base.h"
 #include "base/secret.h"
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 
 enum { DEFAULT_COUNT = 100 };
 

@@ -4,8 +4,8 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "cluster/nodes/lock_module.h"
 #include "cluster/nodes/node_config.h"
+#include "cluster/nodes/server_module.h"
 #include "meta/maintenance/internal.h"
 
 enum { MODE_CHECK_MS = 5000 };

@@ -7,7 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/migration/rebalance.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "meta/failover/missing_module.h"
 #include "meta/families/learning.h"
 #include "meta/migration/commands.h"

@@ -17,7 +17,7 @@
 #include "base/log.h"
 #include "base/random.h"
 #include "base/warning.h"
-#include "cluster/failover/operation.h"
+#include "cluster/failover/operation_record.h"
 #include "cluster/restore.h"
 #include "meta/failover/migration_handover.h"
 #include "meta/failover/missing_module.h"

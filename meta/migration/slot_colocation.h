@@ -15,7 +15,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 #include "meta/state/slot_map.h"
 
 enum {

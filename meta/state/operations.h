@@ -2,7 +2,7 @@
 #ifndef KW_META_STATE_OPERATIONS_H
 #define KW_META_STATE_OPERATIONS_H
 
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 #include "meta/state/state.h"
 
 /* Reads the recorded migration. Returns false if there is none or a newer version wrote it. The caller deinits `op`. */

@@ -24,7 +24,8 @@ struct kw_map_node {
     uint64_t config_epoch;
     enum kw_sync sync; /* never KW_SYNC_UNKNOWN in a decoded map */
     uint64_t history;  /* of a member: kw_sync_history() of the replication ID that it follows; otherwise 0 */
-    /* Of a member that lags (cluster/failover/in_sync.h): the first offset that it may lack if it is promoted; or 0. */
+    /* Of a member that lags (cluster/failover/in_sync_rules.h): the first offset that it may lack if it is promoted; or
+     * 0. */
     long long owed_offset;
     /* Of such a member, or a replica outside the set: the Unix time until which it had its shard's writes; or 0. */
     uint64_t left_ms;

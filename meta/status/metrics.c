@@ -3,7 +3,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 #include "cluster/restore.h"
 #include "meta/failover/failover.h"
 #include "meta/failover/missing_module.h"

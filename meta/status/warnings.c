@@ -9,7 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/restore.h"
 #include "meta/failover/missing_module.h"
 #include "meta/families/commands.h"

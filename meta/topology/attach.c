@@ -8,7 +8,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/family_learning/learner.h"
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 #include "meta/failover/failover.h"
 #include "meta/families/commands.h"
 #include "meta/maintenance/maintenance.h"

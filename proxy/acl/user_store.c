@@ -18,7 +18,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/random.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "base/warning.h"
 #include "proxy/acl/node_marker.h"
 #include "proxy/core/request.h"

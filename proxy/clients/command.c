@@ -9,7 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/topology/topology.h"
 #include "proxy/clients/command.h"
 #include "proxy/clients/fields.h"

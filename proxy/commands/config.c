@@ -11,7 +11,7 @@
 #include "base/base.h"
 #include "base/config/config.h"
 #include "base/glob.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/secret.h"
 #include "base/server_dialect.h"
 #include "cluster/nodes/node_config.h"

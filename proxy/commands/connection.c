@@ -3,7 +3,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/server_dialect.h"
-#include "proxy/acl/access.h"
+#include "proxy/acl/permissions_and_quotas.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

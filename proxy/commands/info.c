@@ -16,7 +16,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/tls/certificates.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/keyspace/numbered_databases.h"

@@ -12,7 +12,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/secret.h"
 #include "cluster/keyspace/key_name_positions.h"
 #include "cluster/keyspace/numbered_databases.h"

@@ -3,7 +3,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "proxy/commands/commands.h"
 #include "proxy/session/all_shards.h"
 

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/session/all_shards.h"

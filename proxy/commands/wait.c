@@ -19,7 +19,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/server_dialect.h"
 #include "proxy/core/request.h"
 #include "proxy/request/async.h"

@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/net/address.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/secret.h"
 #include "cluster/keyspace/key_name_positions.h"
 #include "lua/client_scripts/script.h"

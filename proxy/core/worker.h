@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "base/buffer.h"
 #include "base/clock.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/topology/topology.h"

@@ -7,7 +7,7 @@
 
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "base/server_dialect.h"
 #include "cluster/catalog/planner.h"
 #include "proxy/core/worker.h"

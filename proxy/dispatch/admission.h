@@ -4,7 +4,7 @@
 
 #include <stdbool.h>
 
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/str.h"
 
 struct kw_command;

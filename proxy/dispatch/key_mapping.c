@@ -10,7 +10,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/buffer.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/key_name_positions.h"

@@ -10,7 +10,7 @@
 #include <stddef.h>
 
 #include "base/arg.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "proxy/session/input.h"
 

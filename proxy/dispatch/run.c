@@ -8,7 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/server_dialect.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/slot.h"

@@ -3,7 +3,7 @@
 
 #include <stdio.h>
 
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admission.h"

@@ -6,7 +6,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/config/config.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/numbered_databases.h"

@@ -3,7 +3,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/worker.h"

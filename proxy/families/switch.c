@@ -7,7 +7,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/server.h"

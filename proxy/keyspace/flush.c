@@ -18,7 +18,7 @@
 
 #include "base/alloc.h"
 #include "base/hash.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/migration/slot_set.h"
 #include "cluster/redis_reply.h"

@@ -14,7 +14,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/hash.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/server_dialect.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/numbered_databases.h"

@@ -6,9 +6,9 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
-#include "base/resp/request.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/request_parser.h"
+#include "base/resp/value_reader.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/leader_client.h"

@@ -5,7 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/key_name_positions.h"

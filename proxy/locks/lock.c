@@ -15,8 +15,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/value_reader.h"
 #include "cluster/acl/check.h"
 #include "proxy/core/leader_client.h"
 #include "proxy/core/request.h"

@@ -7,7 +7,7 @@
  */
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "base/warning.h"
 #include "meta/state/proxy_record.h"
 #include "proxy/core/leader_client.h"

@@ -17,7 +17,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/bind.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "base/warning.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/failover/witness.h"

@@ -8,7 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/server_dialect.h"
 #include "base/str.h"
 #include "cluster/catalog/node_user_permissions.h"
@@ -16,7 +16,7 @@
 #include "lua/client_scripts/key_analysis.h"
 #include "lua/registry/calls.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/acl/access.h"
+#include "proxy/acl/permissions_and_quotas.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"

@@ -5,7 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "cluster/keyspace/key_name_positions.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"

@@ -19,7 +19,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cluster/slot.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

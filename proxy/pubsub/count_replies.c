@@ -10,8 +10,8 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/reply.h"
-#include "base/resp/request.h"
+#include "base/resp/reply_scanner.h"
+#include "base/resp/request_parser.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

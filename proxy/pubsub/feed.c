@@ -12,9 +12,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/resp/cursor.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/scripts/event_markers.h"
 #include "proxy/core/server.h"
@@ -73,7 +73,7 @@ void kw_feed_use(struct kw_feed *feed, int change) {
     feed->users += (unsigned)change;
 }
 
-/* See base/resp/command.h for the format. */
+/* See base/resp/command_writer.h for the format. */
 static KW_PRINTF(3, 4) void send_op(struct kw_feed *feed, struct op *op, const char *format, ...) {
     op->sent_us = kw_worker_now_us(feed->pubsub->worker);
     STAILQ_INSERT_TAIL(&feed->ops, op, entry);

@@ -8,7 +8,7 @@
 #include "base/buffer.h"
 #include "base/glob.h"
 #include "base/resp/cursor.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/scripts/event_markers.h"

@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/digest.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"

@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/resp/cursor.h"
 #include "base/str.h"
 #include "cluster/keyspace/numbered_databases.h"

@@ -10,8 +10,8 @@
 
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/value_reader.h"
 #include "base/str.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"

@@ -7,7 +7,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"

@@ -11,7 +11,7 @@
 
 #include "base/base.h"
 #include "base/module_version.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/registry/calls.h"
 #include "proxy/core/features.h"

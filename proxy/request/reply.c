@@ -10,8 +10,8 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/resp/reader.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
+#include "base/resp/value_reader.h"
 #include "cluster/topology/topology.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"

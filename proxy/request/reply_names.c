@@ -6,7 +6,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/glob.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "cluster/keyspace/key_name_positions.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/client_scripts/script.h"

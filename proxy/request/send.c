@@ -11,8 +11,8 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
 #include "proxy/core/pipeline.h"

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"

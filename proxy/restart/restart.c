@@ -18,7 +18,7 @@
 #include "base/log.h"
 #include "base/net/channel.h"
 #include "base/net/listening.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/sm.h"
 #include "base/systemd.h"
 #include "lua/registry/scripts.h"

@@ -8,7 +8,7 @@
 #include "base/arg.h"
 #include "base/config/config.h"
 #include "base/net/stream.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "base/table.h"
 #include "proxy/sentinel/peers.h"

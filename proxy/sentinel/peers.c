@@ -8,7 +8,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "base/warning.h"
 #include "cluster/proxies/proxy_watch.h"
 #include "cluster/redis_reply.h"

@@ -64,7 +64,8 @@ void kw_command_send_silent(struct kw_session *session, int slot, const char *na
  */
 bool kw_command_awaits_shards(struct kw_session *session);
 
-/* Sends a command to the nodes that `options` selects, on behalf of `call`. See base/resp/command.h for the format. */
+/* Sends a command to the nodes that `options` selects, on behalf of `call`. See base/resp/command_writer.h for the
+ * format. */
 void kw_command_broadcast(struct kw_command_call *call, const struct kw_broadcast_options *options, const char *format,
                           ...) KW_PRINTF(3, 4);
 

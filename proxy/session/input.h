@@ -6,7 +6,7 @@
 #include <stddef.h>
 
 #include "base/buffer.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "proxy/core/pipeline.h"
 
 struct kw_command;

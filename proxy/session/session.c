@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/net/address.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"

@@ -6,7 +6,7 @@
 #include <stddef.h>
 
 #include "base/arg.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 

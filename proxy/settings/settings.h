@@ -12,7 +12,7 @@
 
 #include "base/config/config.h"
 #include "base/daemon/daemon.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"
 #include "cluster/proxies/proxies.h"

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cluster/txn/blocking_xread.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"

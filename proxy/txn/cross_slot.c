@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/server_dialect.h"
 #include "cluster/acl/user.h"
 #include "cluster/catalog/node_user_permissions.h"

@@ -9,8 +9,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/value_reader.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"

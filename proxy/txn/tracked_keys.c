@@ -5,8 +5,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/value_reader.h"
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/engine_internal.h"

@@ -2,8 +2,8 @@
 #include "proxy/upstream/internal.h"
 
 #include "base/base.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/value_reader.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 

@@ -10,7 +10,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/module_version.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/slot.h"
 #include "proxy/core/server.h"

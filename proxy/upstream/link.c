@@ -14,7 +14,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "base/sm.h"
 #include "base/tls/certificates.h"
 #include "proxy/core/features.h"

@@ -23,7 +23,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/secret.h"
 #include "base/str.h"
 #include "base/warning.h"

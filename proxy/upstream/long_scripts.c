@@ -3,7 +3,7 @@
 
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "lua/client_scripts/script.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

@@ -5,9 +5,9 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "base/warning.h"
-#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/server_module.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

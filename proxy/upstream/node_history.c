@@ -6,7 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 #include "proxy/core/features.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"

@@ -3,8 +3,8 @@
 
 #include "base/base.h"
 #include "base/digest.h"
-#include "base/resp/command.h"
-#include "base/resp/request.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/request_parser.h"
 #include "cluster/catalog/command.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"

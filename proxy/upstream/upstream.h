@@ -16,7 +16,7 @@
 #include "base/metrics/histogram.h"
 #include "base/net/dial.h"
 #include "base/net/stream.h"
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 #include "base/str.h"
 #include "base/table.h"
 #include "cluster/topology/topology.h"

@@ -5,7 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

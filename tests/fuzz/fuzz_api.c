@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 #include "base/str.h"
 #include "meta/api/api.h"
 #include "meta/machine/machine.h"

@@ -10,7 +10,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

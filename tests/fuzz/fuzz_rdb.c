@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "base/base.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "cli/backup/load.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

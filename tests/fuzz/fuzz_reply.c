@@ -7,7 +7,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 #include "base/str.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

@@ -52,7 +52,7 @@ function readHot(lists, shards) {
   return highest([...merged.values()], "share");
 }
 
-// Parses `detail`: name=value fields, from>to:ranges transfers, then remarks. See cluster/migration/operation.c.
+// Parses `detail`: name=value fields, from>to:ranges transfers, then remarks. See cluster/migration/operation_record.c.
 function readOperation({ kind, step, detail }, nodes) {
   const node = (id) => nodes.find((one) => one.id === id);
   const [head, ...remarks] = detail.split(/ (?:why|waits)=/);

@@ -9,7 +9,7 @@
 #define KW_META_HISTORY_STATE_HISTORY_H
 
 #include "base/arg.h"
-#include "cluster/failover/operation.h"
+#include "cluster/failover/operation_record.h"
 #include "meta/state/state.h"
 
 enum {

@@ -5,7 +5,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/keyspace/family.h"
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 #include "cluster/nodes/node_config.h"
 #include "meta/history/state/hooks.h"
 

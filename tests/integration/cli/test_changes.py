@@ -109,6 +109,7 @@ class Changes(AttachedTest):
             "meta transfer": [],
             "meta restore": [os.path.join(directory, "old", "metadata")],
             "families set": ["jobs", "job:{*}:*"],
+            "families learn": ["bullmq", "bull:mail"],
             "families del": ["kept"],
             "families release": ["kept"],
             "families cancel": [],
@@ -163,7 +164,7 @@ class Changes(AttachedTest):
         check([["detach", "--nodes", spare.addr], ["shard", "add", spare.addr, "--replica", self.spare().addr], ["proxy", "drain", self.address, "--cancel"]])
         check([["rebalance", "--weights", "redis://%s=2" % self.first.addr]])
         self.keyway("FAILOVER", "PAUSE")
-        self.keyway("PUT", "operations", "move", "move ready total=1 moved=0 left=0 keys=0 paused=yes auto=3 %s>%s:7" % (self.first.id, self.second.id))
+        self.keyway("PUT", "operations", "move", "move ready total=1 moved=0 left=0 keys=0 paused=yes auto=2 %s>%s:7" % (self.first.id, self.second.id))
         self.assertSuccess(self.cli("ops"), "started automatically to return slots")
         check(args for name, args in examples.items() if name.startswith(("ops", "failover resume")))
         self.keyway("FAILOVER", "RESUME")

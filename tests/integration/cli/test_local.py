@@ -407,7 +407,7 @@ class Metadata(LocalTest):
     def test_missing_executable(self):
         local = self.new_cluster()
         bin_dir = temp_dir("programs")
-        for name in ("keyway-cli", "keyway-proxy"):
+        for name in ("keyway-cli", "keyway-proxy", "keyway.so"):
             shutil.copy(bin_path(name), bin_dir)
         argv = [os.path.join(bin_dir, "keyway-cli")] + local.argv("up", "--port", local.port, "--shards", 1, "--replicas", 0)[1:]
         result = run_captured(argv)

@@ -611,7 +611,7 @@ class Invocation(CliTest):
     def test_help(self):
         top = self.cli("help", meta=False)
         self.assertSuccess(top)
-        commands = re.findall(r"^  ([a-z]+) ", top.stdout, re.M)
+        commands = re.findall(r"^  ([a-z]+) ", top.stdout.split("Credentials file")[0], re.M)
         self.assertEqual((commands[0], commands[-1]), ("status", "help"))
         self.assertLessEqual({"status", "attach", "detach", "failover", "node", "lock", "meta"}, set(commands))
         for command in commands[:-1]:
@@ -633,7 +633,7 @@ class Invocation(CliTest):
         self.assertEqual(complete("status", "--w"), ["--watch"])
         self.assertEqual(complete("local", "down", "--"), ["--dir", "--wipe", "--dry-run", "--help"])
         commands = complete("")
-        self.assertEqual(commands, re.findall(r"^  ([a-z]+) ", self.cli("help", meta=False).stdout, re.M))
+        self.assertEqual(commands, re.findall(r"^  ([a-z]+) ", self.cli("help", meta=False).stdout.split("Credentials file")[0], re.M))
         for command in commands:
             for arg in complete(command, "") if command != "help" else []:
                 self.assertSuccess(self.cli(command, arg, "--help", meta=False), "Usage:\n  keyway-cli %s %s" % (command, arg))

@@ -57,9 +57,9 @@ class Queues(harness.ProxyTest):
         self.assertEqual({keys.split(":")[0] for keys in rows}, {prefix})
         self.assertEqual([row for row in rows.values() if not row["fix"]], [])
         for row in rows.values():
-            name, pattern = shlex.split(row["fix"])[3:]
-            self.client().ok("KEYWAY", "FAMILY", "SET", name, pattern)
-            self.addCleanup(self.client().ok, "KEYWAY", "FAMILY", "DEL", name, "FORCE")
+            fix = shlex.split(row["fix"])
+            subprocess.run([harness.bin_path("keyway-cli"), *fix[1:], "--port", str(self.proxy.port)], check=True)
+            self.addCleanup(self.client().ok, "KEYWAY", "FAMILY", "DEL", fix[4 if fix[2] == "learn" else 3])
         remaining = {keys for keys, row in self.run_and_get_advice(*argv).items() if row["commands"]}
         self.assertEqual(remaining & set(rows), set())  # BullMQ's few flows still span two queues.
 

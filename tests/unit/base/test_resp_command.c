@@ -8,8 +8,8 @@
 
 #include <cmocka.h>
 
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/value_reader.h"
 
 static void assert_bytes(struct kw_str *out, const char *expected, size_t len) {
     assert_int_equal(out->len, len);

@@ -11,7 +11,7 @@
 #include "base/arg.h"
 #include "base/base.h"
 #include "base/resp/header.h"
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 #include "base/str.h"
 
 #define BYTES(text) text, sizeof(text) - 1

@@ -15,7 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/str.h"
 
 static const struct kw_request_limits open_limits = {512LL * 1024 * 1024, INT_MAX, 512LL * 1024 * 1024, SIZE_MAX,

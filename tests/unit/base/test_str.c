@@ -15,7 +15,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 #include "base/str.h"
 
 static void assert_text(struct kw_str *str, const char *want, size_t len) {

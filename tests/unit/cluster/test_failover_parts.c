@@ -11,9 +11,9 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "cluster/failover/in_sync.h"
+#include "cluster/failover/in_sync_rules.h"
 #include "cluster/failover/lost_writes_estimate.h"
-#include "cluster/failover/operation.h"
+#include "cluster/failover/operation_record.h"
 #include "cluster/failover/plan.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/nodes/releases.h"

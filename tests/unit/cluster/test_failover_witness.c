@@ -6,7 +6,7 @@
 
 #include <cmocka.h>
 
-#include "cluster/failover/in_sync.h"
+#include "cluster/failover/in_sync_rules.h"
 #include "cluster/failover/witness.h"
 
 /* Returns true if `candidate` may be promoted in a shard with one other replica. Both are members if there is a

@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "cluster/failover/in_sync.h"
+#include "cluster/failover/in_sync_rules.h"
 #include "cluster/failover/plan.h"
 
 enum { START_MS = 10000, POLL_MS = 250, NEVER = 5000 };

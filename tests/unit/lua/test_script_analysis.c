@@ -11,7 +11,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 #include "base/str.h"
 #include "lua/client_scripts/key_analysis.h"
 

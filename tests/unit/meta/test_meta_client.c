@@ -22,7 +22,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "cluster/discovery/internal.h"
 #include "meta/client/meta_watch.h"
 

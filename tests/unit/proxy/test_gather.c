@@ -14,7 +14,7 @@
 
 #include "base/base.h"
 #include "base/buffer.h"
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 #include "base/str.h"
 #include "proxy/session/all_shards.h"
 

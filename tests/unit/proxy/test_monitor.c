@@ -14,7 +14,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/alert.h"

@@ -15,7 +15,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/digest.h"
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"

@@ -2,7 +2,7 @@
  * Reads complete RESP values in memory. The cursor skips by counting elements, so nesting needs no stack. The reader
  * adds typed accessors and a sticky failure flag.
  */
-#include "base/resp/reader.h"
+#include "base/resp/value_reader.h"
 
 #include <string.h>
 

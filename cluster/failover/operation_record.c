@@ -2,7 +2,7 @@
  * Formats, parses and validates failover records: "failover STEP reason=WORD from=ID [to=ID [before=N]]". Trailing
  * fields from newer versions are ignored.
  */
-#include "cluster/failover/operation.h"
+#include "cluster/failover/operation_record.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -1,5 +1,5 @@
 /* Parses and evaluates selector rules and categories. The syntax and error messages match ACL SETUSER in Redis 7.0. */
-#include "cluster/acl/selector.h"
+#include "cluster/acl/permission_rules.h"
 
 #include <ctype.h>
 #include <limits.h>

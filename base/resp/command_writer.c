@@ -1,5 +1,5 @@
 /* The RESP command builder. Each argument is expanded twice, first to measure it, which avoids a temporary buffer. */
-#include "base/resp/command.h"
+#include "base/resp/command_writer.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -4,7 +4,7 @@
  * [FROM>TO:SLOTS [also=STEP:BYTES:SLOTS] ...] [why=...]". `also` is the window of a transfer other than the first.
  * `why` is last. Unknown fields are ignored.
  */
-#include "cluster/migration/operation.h"
+#include "cluster/migration/operation_record.h"
 
 #include <stdio.h>
 #include <string.h>

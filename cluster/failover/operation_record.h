@@ -2,8 +2,8 @@
  * The record of a failover in the metadata service (table OPERATIONS). Only one failover runs at a time. Its text form
  * is shown by KEYWAY OPS, and lets a new leader resume the failover. No I/O.
  */
-#ifndef KW_CLUSTER_FAILOVER_OPERATION_H
-#define KW_CLUSTER_FAILOVER_OPERATION_H
+#ifndef KW_CLUSTER_FAILOVER_OPERATION_RECORD_H
+#define KW_CLUSTER_FAILOVER_OPERATION_RECORD_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -13,8 +13,8 @@
  *
  * Any other conversion fails an assertion. Each function appends to `out`, so consecutive calls build a pipeline.
  */
-#ifndef KW_BASE_RESP_COMMAND_H
-#define KW_BASE_RESP_COMMAND_H
+#ifndef KW_BASE_RESP_COMMAND_WRITER_H
+#define KW_BASE_RESP_COMMAND_WRITER_H
 
 #include <limits.h>
 #include <stdarg.h>

@@ -2,7 +2,7 @@
  * The reply scanner's state machine. Nesting needs no stack, because it only counts the remaining elements and each
  * aggregate header adds to that count. Lengths are bounded, so a hostile node cannot overflow it.
  */
-#include "base/resp/reply.h"
+#include "base/resp/reply_scanner.h"
 
 #include <string.h>
 

@@ -2,8 +2,8 @@
  * Definitions for the server module that enforces key locks (keyway.so), shared by the metadata service, the proxies
  * and keyway-cli. See docs/deploy/module.md. No I/O.
  */
-#ifndef KW_CLUSTER_NODES_LOCK_MODULE_H
-#define KW_CLUSTER_NODES_LOCK_MODULE_H
+#ifndef KW_CLUSTER_NODES_SERVER_MODULE_H
+#define KW_CLUSTER_NODES_SERVER_MODULE_H
 
 #include <stdbool.h>
 #include <string.h>

@@ -2,8 +2,8 @@
  * Reads a complete RESP reply of a known shape, without copying or allocating. After an unexpected or missing
  * element, `failed` is set and every function returns an empty result. Thread-safe.
  */
-#ifndef KW_BASE_RESP_READER_H
-#define KW_BASE_RESP_READER_H
+#ifndef KW_BASE_RESP_VALUE_READER_H
+#define KW_BASE_RESP_VALUE_READER_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -1,5 +1,5 @@
 /* Checks permissions, quotas and logins. The errors match Redis, except LIMIT, which is specific to Keyway. */
-#include "proxy/acl/access.h"
+#include "proxy/acl/permissions_and_quotas.h"
 
 #include <string.h>
 #include <strings.h>

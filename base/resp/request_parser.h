@@ -6,8 +6,8 @@
  * of `big_min` bytes or more are excluded: the parser stops after the header and returns KW_REQUEST_BIG. The caller
  * consumes the payload itself and resumes at the CRLF that follows it.
  */
-#ifndef KW_BASE_RESP_REQUEST_H
-#define KW_BASE_RESP_REQUEST_H
+#ifndef KW_BASE_RESP_REQUEST_PARSER_H
+#define KW_BASE_RESP_REQUEST_PARSER_H
 
 #include <stdbool.h>
 #include <stddef.h>

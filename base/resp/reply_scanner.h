@@ -2,8 +2,8 @@
  * Finds the end of a RESP2 or RESP3 reply. The scanner is incremental, buffers nothing, and does not parse values. See
  * RESP3.md at https://github.com/redis/redis-specifications.
  */
-#ifndef KW_BASE_RESP_REPLY_H
-#define KW_BASE_RESP_REPLY_H
+#ifndef KW_BASE_RESP_REPLY_SCANNER_H
+#define KW_BASE_RESP_REPLY_SCANNER_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -1,5 +1,5 @@
 /* Judges from replication offsets which writes a replica has, as a member of the in-sync set or as a witness. */
-#include "cluster/failover/in_sync.h"
+#include "cluster/failover/in_sync_rules.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,8 +5,8 @@
  * Command rules are stored by name, in order, and the last matching rule wins. They therefore apply to commands that
  * are learned later, and mean the same on every proxy. No I/O; a sealed selector may be read from any thread.
  */
-#ifndef KW_CLUSTER_ACL_SELECTOR_H
-#define KW_CLUSTER_ACL_SELECTOR_H
+#ifndef KW_CLUSTER_ACL_PERMISSION_RULES_H
+#define KW_CLUSTER_ACL_PERMISSION_RULES_H
 
 #include <stdbool.h>
 #include <stddef.h>

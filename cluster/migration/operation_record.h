@@ -6,8 +6,8 @@
  * Several transfers can have a window at once. The operation's own step and window are those of the first transfer, and
  * most functions work on that one. kw_migration_op_focus() brings another to the front. No I/O.
  */
-#ifndef KW_CLUSTER_MIGRATION_OPERATION_H
-#define KW_CLUSTER_MIGRATION_OPERATION_H
+#ifndef KW_CLUSTER_MIGRATION_OPERATION_RECORD_H
+#define KW_CLUSTER_MIGRATION_OPERATION_RECORD_H
 
 #include <stdbool.h>
 #include <stddef.h>

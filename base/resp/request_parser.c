@@ -2,7 +2,7 @@
  * The request parser's state machine. LEN reads "*n", HEADER reads "$n", PAYLOAD waits for n bytes and CRLF, and BIG
  * waits for the CRLF after a payload that the caller has consumed.
  */
-#include "base/resp/request.h"
+#include "base/resp/request_parser.h"
 
 #include <ctype.h>
 #include <limits.h>

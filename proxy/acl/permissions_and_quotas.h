@@ -2,8 +2,8 @@
  * Enforces a user's ACL permissions and quotas, and handles logins. Only sessions marked `checked` need these checks.
  * They see the arguments as the client sent them, before key mapping and planning. Call on the worker's thread.
  */
-#ifndef KW_PROXY_ACL_ACCESS_H
-#define KW_PROXY_ACL_ACCESS_H
+#ifndef KW_PROXY_ACL_PERMISSIONS_AND_QUOTAS_H
+#define KW_PROXY_ACL_PERMISSIONS_AND_QUOTAS_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -13,8 +13,8 @@
  *
  * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
  */
-#ifndef KW_CLUSTER_FAILOVER_IN_SYNC_H
-#define KW_CLUSTER_FAILOVER_IN_SYNC_H
+#ifndef KW_CLUSTER_FAILOVER_IN_SYNC_RULES_H
+#define KW_CLUSTER_FAILOVER_IN_SYNC_RULES_H
 
 #include <stdbool.h>
 #include <stdint.h>
