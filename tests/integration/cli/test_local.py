@@ -412,6 +412,7 @@ class Metadata(LocalTest):
         argv = [os.path.join(bin_dir, "keyway-cli")] + local.argv("up", "--port", local.port, "--shards", 1, "--replicas", 0)[1:]
         result = run_captured(argv)
         self.assertFailure(result, "Cannot find keyway-meta in the same directory")
+        os.remove(os.path.join(bin_dir, "keyway.so"))
         result = run_captured(argv + ["--meta", "0"])
         self.assertSuccess(result, "Cannot find keyway.so")
 

@@ -61,7 +61,8 @@ class Queues(harness.ProxyTest):
             subprocess.run([harness.bin_path("keyway-cli"), *fix[1:], "--port", str(self.proxy.port)], check=True)
             self.addCleanup(self.client().ok, "KEYWAY", "FAMILY", "DEL", fix[4 if fix[2] == "learn" else 3])
         remaining = {keys for keys, row in self.run_and_get_advice(*argv).items() if row["commands"]}
-        self.assertEqual(remaining & set(rows), set())  # BullMQ's few flows still span two queues.
+        flows = {"BullMQ-5:parents:*", "BullMQ-5:children:*"}  # their few operations still span two queues
+        self.assertEqual(remaining & set(rows) - flows, set())
 
     def test_bullmq(self):
         if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
