@@ -366,8 +366,8 @@ static bool lacks_required_tag(const struct kw_patterns *patterns, struct kw_arg
     return pattern && pattern->flags & KW_PATTERN_REQUIRES_TAG && (tag.from == name.len || name.data[tag.from] != '{');
 }
 
-enum kw_key_fate kw_patterns_fate(const struct kw_patterns *from, const struct kw_patterns *to, struct kw_arg stored,
-                                  char *buffer, struct kw_arg *moved) {
+__attribute__((nonnull)) enum kw_key_fate kw_patterns_fate(const struct kw_patterns *from, const struct kw_patterns *to,
+                                                           struct kw_arg stored, char *buffer, struct kw_arg *moved) {
     struct kw_arg before = kw_patterns_restore(from, stored, buffer);
     struct kw_arg after = kw_patterns_restore(to, stored, buffer + stored.len);
     if (after.data && !(before.data && kw_arg_same(before, after))) return KW_KEY_ARRIVES;
