@@ -272,9 +272,11 @@ class FailedBatches(harness.ProxyTest):
 
 
 class WithoutModule(harness.ProxyTest):
-    MODULE, PRIMARIES, REPLICAS, NODE_TIMEOUT = False, 2, 1, 60000
+    MODULE, PRIMARIES, REPLICAS, NODE_TIMEOUT = False, 2, 0, 60000
 
-    def test_keys_migrate(self):
+    def test_keys_migrate_off_a_primary_that_lacks_it(self):
+        self.cluster.primary_of(1).restart(module=True)
+        wait_until(lambda: all(b"cluster_state:ok" in node("CLUSTER", "INFO") for node in self.cluster.nodes), 30, "the restart")
         meta = MetaCluster(1, LONG_TIMEOUTS)
         self.addCleanup(meta.close)
         forbid_atomic_migration(self.cluster)
