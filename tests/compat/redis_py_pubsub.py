@@ -136,7 +136,8 @@ class Delivery(Subscribers):
         self.assertEqual(p.execute(), [1, True] * 3)
         self.assertEqual(self.data(ps, 3), ["0", "1", "2"])
         with self.r.pipeline() as p:
-            self.assertEqual(p.publish("ps:from", "txn").incr("ps:txn").execute(), [1, 1])
+            # On another shard than the channel's, a transaction does not count the subscribers of other proxies.
+            self.assertIn(p.publish("ps:from", "txn").incr("ps:txn").execute(), ([1, 1], [0, 1]))
         self.assertEqual(self.next_message(ps)["data"], "txn")
         self.r.eval("redis.call('PUBLISH', ARGV[1], ARGV[2])", 1, "ps:k", "ps:from", "script")
         self.assertEqual(self.next_message(ps)["data"], "script")

@@ -128,7 +128,7 @@ class Secrets(harness.ProxyTest):
     def test_set_secrets_are_redacted_in_config_get(self):
         c = self.client()
         for name, value in (("requirepass", b"(redacted)"), ("cluster-password", b"(redacted)"), ("meta-secret", b"(redacted)"),
-                            ("masterauth", b"(redacted)"), ("tls-key-file-pass", b""), ("port", b"%d" % self.proxy.port)):  # fmt: skip
+                            ("masterauth", b"(redacted)"), ("sentinel-password", b""), ("port", b"%d" % self.proxy.port)):  # fmt: skip
             self.assertEqual(c.ok("CONFIG", "GET", name), [name.encode(), value])
         # Setting the placeholder as a password fails instead of locking out every client.
         for name in ("requirepass", "masterauth"):

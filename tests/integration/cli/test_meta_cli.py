@@ -109,7 +109,7 @@ class Status(CliTest):
         for node in shard:
             node.freeze()
         try:
-            wait_until(lambda: self.cli("status").returncode == DOWN, what="the dead shard to be seen")
+            wait_until(lambda: self.cli("status").returncode == DOWN, 45, "busy-timeout to pass")
             self.assertExit(self.cli("status"), DOWN, "Shard 1 is DOWN", victim.addr)
         finally:
             for node in shard:
