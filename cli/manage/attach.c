@@ -58,7 +58,7 @@ static bool inspect_nodes(const struct kw_topology *topo, const struct kw_cli_lo
         bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
         redisReply *info = good ? kw_cli_link_command(link, "INFO") : NULL;
         kw_cli_warn_versions(node->addr, kw_redis_string(info));
-        if (kw_redis_string(info)[0] != '\0') has_module = kw_cli_require_module(node->addr, info->str);
+        if (kw_redis_string(info)[0] != '\0') has_module = kw_cli_require_module(node->addr, kw_redis_string(info));
         freeReplyObject(info);
         redisFree(link);
         if (good) continue;
