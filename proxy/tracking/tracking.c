@@ -66,7 +66,8 @@ static void send_invalidation(struct kw_tracker *tracker, const char *frame, siz
 bool kw_prefixes_match(const struct kw_args *prefixes, struct kw_arg name) {
     for (size_t i = 0; i < prefixes->argc; i++) {
         struct kw_arg prefix = prefixes->argv[i];
-        if (prefix.len <= name.len && kw_arg_same(prefix, (struct kw_arg){name.data, prefix.len})) return true;
+        if (prefix.len == 0) return true;
+        if (name.data && prefix.len <= name.len && memcmp(prefix.data, name.data, prefix.len) == 0) return true;
     }
     return false;
 }
