@@ -9,9 +9,9 @@
 #include "base/alloc.h"
 #include "base/digest.h"
 #include "base/error.h"
-#include "cluster/catalog/command.h"
 #include "bench/load/load.h"
 #include "bench/load/workloads.h"
+#include "cluster/catalog/command.h"
 
 enum hole_kind { HOLE_RAND, HOLE_ITEM, HOLE_BOARD, HOLE_POINTS, HOLE_RANK, HOLE_RANK_END, HOLE_NOW, HOLE_SERIAL };
 

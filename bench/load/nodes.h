@@ -9,8 +9,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "cluster/slot.h"
 #include "bench/load/options.h"
+#include "cluster/slot.h"
 
 struct load_node {
     char host[KW_SEED_HOST_MAX + 1];

@@ -6,8 +6,8 @@
 #include <stdint.h>
 #include <sys/types.h>
 
-#include "cluster/topology/seeds.h"
 #include "bench/load/workloads.h"
+#include "cluster/topology/seeds.h"
 
 enum { LOAD_COMMANDS_MAX = 64, LOAD_WATCHED_MAX = 64, LOAD_MESSAGE_MIN = 32 };
 

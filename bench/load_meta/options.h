@@ -5,8 +5,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "cluster/topology/seeds.h"
 #include "bench/load_meta/link.h"
+#include "cluster/topology/seeds.h"
 
 enum meta_work { META_WORK_NONE, META_WORK_LOAD, META_WORK_LOCK, META_WORK_FAILOVER, META_WORK_PUSH };
 
