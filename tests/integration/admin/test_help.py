@@ -24,7 +24,7 @@ VALUES = {"CONFIG SET <key> <value>": "CONFIG SET timeout 0", "<count>": "2", "<
           "<host>[:<port>]": "lb.test[:7379]", "<seconds>": "600", "<milliseconds>": "600000",
           "<subcommand> [<arg> ...]": "STATUS"}  # fmt: skip
 # Matches syntax errors. Errors that depend on state (no such record, no quorum) are acceptable.
-SYNTAX_ERRORS = re.compile(r"unknown|wrong number|syntax|not available|takes|must be|is not(?! registered)|invalid|expected|usage", re.I)
+SYNTAX_ERRORS = re.compile(r"unknown|wrong number|syntax|not available|takes|must be|is not(?! registered| set to auto)|invalid|expected|usage", re.I)
 
 
 def expand_usage(line):
