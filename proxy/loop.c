@@ -84,7 +84,7 @@ static void on_retry(uv_timer_t *handle) {
 }
 
 static inline bool has_work(const struct kw_worker *worker) {
-    return worker->links.dirty || worker->clients.dirty || kw_txn_engine_has_work(worker) ||
+    return worker->links.dirty || worker->clients.dirty || kw_txn_scheduler_has_work(worker) ||
            kw_coalesce_has_work(worker);
 }
 
@@ -93,7 +93,7 @@ static void finish_iteration(struct kw_worker *worker) {
         if (KW_UNLIKELY(kw_coalesce_has_work(worker))) kw_coalesce_flush(worker);
         kw_dispatch_run_passes(worker, KW_RUN_NEEDED);
         if (KW_UNLIKELY(worker->monitor->lines.len > 0)) kw_monitor_flush(worker);
-        if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_engine_process(worker);
+        if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_scheduler_process(worker);
         kw_link_flush_all(worker);
         /* A client that has the reply to a long script must not get BUSY for it afterward. */
         if (KW_UNLIKELY(worker->scripts.long_scripts)) kw_long_scripts_publish(worker);
@@ -125,7 +125,7 @@ static void begin_stop(struct kw_worker *worker) {
     finish_iteration(worker);
     kw_linger_stop(worker);
     kw_worker_leader_close(worker);
-    kw_txn_engine_stop(worker);
+    kw_txn_scheduler_stop(worker);
     uv_close((uv_handle_t *)&worker->thread->before_poll, NULL);
     uv_close((uv_handle_t *)&worker->thread->after_poll, NULL);
     uv_close((uv_handle_t *)&worker->thread->tick, NULL);
@@ -165,7 +165,7 @@ static void on_tick(uv_timer_t *handle) {
         if (worker->index == 0) kw_alloc_purge();
     }
     kw_requeue_tick(worker);
-    kw_txn_engine_tick(worker);
+    kw_txn_scheduler_tick(worker);
     kw_script_registry_tick(worker);
     kw_family_stats_tick(worker);
     kw_family_switch_tick(worker);
@@ -177,7 +177,7 @@ static void on_tick(uv_timer_t *handle) {
 
 static void free_worker_state(struct kw_worker *worker) {
     KW_ASSERT(worker->stopping);
-    kw_txn_engine_deinit(worker);
+    kw_txn_scheduler_deinit(worker);
     if (worker->rbuf) kw_chunk_unref(worker->rbuf);
     kw_node_sweep(worker);
     kw_free(worker->routes.node_table);

@@ -1,6 +1,6 @@
 /*
  * Co-locates slots that are often accessed together, so that operations on them need no cross-shard locks. Proxies
- * report a slot and its anchor (proxy/txn/key_sampling.c). The slot follows its anchor, even if that migrates, and
+ * report a slot and its anchor (proxy/txn/slot_affinity.c). The slot follows its anchor, even if that migrates, and
  * returns to its home shard when the reports stop.
  *
  * A co-located slot keeps its anchor, and an anchor never follows another slot, so slots cannot oscillate. The state is

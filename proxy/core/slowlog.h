@@ -43,7 +43,7 @@ struct kw_slowlog *kw_slowlog_new(void);
 void kw_slowlog_free(struct kw_slowlog *log);
 /* Records a completed request if it was slow. */
 void kw_slowlog_observe(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us);
-/* Does the same for a cross-slot transaction, whose engine has measured the parts. */
+/* Does the same for a cross-slot transaction, whose scheduler has measured the parts. */
 void kw_slowlog_observe_txn(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us,
                             const struct kw_slow_times *times);
 /* Does the same for a command that the proxy handled without a request. */

@@ -135,7 +135,7 @@ struct kw_worker {
     /* Features. Each creates and frees its own state. */
     struct kw_worker_keyspace keyspace;
     struct kw_worker_scripts scripts;
-    struct kw_txn_engine *txn;     /* NULL until needed; see txn/scheduler.h */
+    struct kw_txn_scheduler *txn;     /* NULL until needed; see txn/scheduler.h */
     struct kw_meta_client *leader; /* NULL until needed; see leader_client.h */
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;

@@ -162,9 +162,9 @@ bool kw_drain_step(struct kw_worker *worker) {
         worker->drain = NULL;
         return false;
     }
-    if (timed_out) kw_txn_engine_abandon(worker);
+    if (timed_out) kw_txn_scheduler_abandon(worker);
     /* Asynchronous requests (visits, jobs) complete soon, and need this worker until then. */
-    if (worker->async_count || kw_txn_engine_is_busy(worker)) return false;
+    if (worker->async_count || kw_txn_scheduler_is_busy(worker)) return false;
     if (timed_out) log_lost_work(worker);
     bool lingers = worker->clients.lingerers && now_us < drain->linger_until_us;
     return timed_out || (!worker->abandoned && !worker->requeues && !lingers);

@@ -139,7 +139,7 @@ static bool merge_unkillable(struct kw_worker *worker, struct kw_request *parent
 }
 
 void kw_cmd_script_kill(struct kw_command_call *call) {
-    enum kw_txn_script_state state = kw_txn_engine_kill_scripts(call->session->worker->server);
+    enum kw_txn_script_state state = kw_txn_scheduler_kill_scripts(call->session->worker->server);
     if (state == KW_TXN_SCRIPT_KILLABLE) {
         kw_str_resp_simple(call->out, "OK");
         return;

@@ -33,7 +33,7 @@
 #include "proxy/request/async.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_cancel.h"
-#include "proxy/txn/engine_internal.h"
+#include "proxy/txn/scheduler_internal.h"
 #include "proxy/txn/tracked_keys.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
@@ -54,7 +54,7 @@ struct kw_wait_source {
 
 struct wait {
     TAILQ_ENTRY(wait) entry, awake_entry;
-    struct kw_txn_engine *engine;
+    struct kw_txn_scheduler *scheduler;
     struct kw_request *client;
     struct kw_txn_wait_spec spec; /* points into `args` */
     struct kw_args args;          /* the keys, then the remaining arguments */
@@ -97,19 +97,19 @@ struct kw_txn_waits {
 };
 
 static uint64_t now_us(const struct wait *wait) {
-    return kw_worker_now_us(wait->engine->worker);
+    return kw_worker_now_us(wait->scheduler->worker);
 }
 
 /* Ignores all answers that have been requested so far. */
 static void require_new_answers(struct wait *wait) {
-    wait->since = wait->engine->waits->keys.last_query;
+    wait->since = wait->scheduler->waits->keys.last_query;
 }
 
 /* Sends a command to the node that tracks the key. `on_reply` gets a lost reply if that is not possible. */
 static void send_query(struct wait *wait, size_t source, struct kw_str *frame,
                        void (*on_reply)(struct kw_internal_call *own, char *text, size_t len)) {
     KW_ASSERT(source < wait->spec.source_count);
-    struct kw_link *link = kw_tracked_keys_link(&wait->engine->waits->keys, wait->sources[source].key->tracker_id);
+    struct kw_link *link = kw_tracked_keys_link(&wait->scheduler->waits->keys, wait->sources[source].key->tracker_id);
     struct query *query = kw_malloc(sizeof(*query));
     *query = (struct query){{.on_reply = on_reply}, wait, source};
     wait->pending++;
@@ -119,7 +119,7 @@ static void send_query(struct wait *wait, size_t source, struct kw_str *frame,
 
 static void finish_query(struct query *query, char *text) {
     KW_ASSERT(query->wait->pending > 0);
-    query->wait->engine->waits_due |= --query->wait->pending == 0;
+    query->wait->scheduler->waits_due |= --query->wait->pending == 0;
     kw_free(text);
     kw_free(query);
 }
@@ -129,7 +129,7 @@ static void finish_query(struct query *query, char *text) {
 /* Joins or leaves the queues of all keys that use the same connection as this one. */
 static void send_queue_command(struct wait *wait, size_t first, bool joins) {
     uint64_t tracker_id = joins ? wait->sources[first].key->tracker_id : wait->sources[first].tracker_id;
-    struct kw_link *link = kw_tracked_keys_link(&wait->engine->waits->keys, tracker_id);
+    struct kw_link *link = kw_tracked_keys_link(&wait->scheduler->waits->keys, tracker_id);
     struct kw_str names = {0}, frame = {0};
     size_t count = 0;
     for (struct kw_wait_source *source = wait->sources + first; source < wait->sources + wait->spec.source_count;
@@ -210,11 +210,11 @@ static bool is_disconnected(const struct wait *wait) {
 /* Like is_disconnected(), but also polls the socket. */
 static bool poll_disconnected(struct wait *wait) {
     wait->hung_up = !wait->client->pipeline || kw_pipeline_client.is_disconnected(wait->client->pipeline);
-    wait->engine->waits_due |= wait->hung_up;
+    wait->scheduler->waits_due |= wait->hung_up;
     return wait->hung_up;
 }
 
-/* Makes WAIT cover XREADGROUP. The engine does that for a pop. */
+/* Makes WAIT cover XREADGROUP. The scheduler does that for a pop. */
 static void record_group_reads(const struct wait *wait) {
     struct kw_pipeline *pipeline = wait->client->pipeline;
     if (!pipeline || !wait->spec.streams || !(wait->client->cmd->flags & KW_CMD_WRITE)) return;
@@ -226,24 +226,24 @@ static void record_group_reads(const struct wait *wait) {
 
 /* Without a reply, the client's request is withdrawn. */
 static void finish_wait(struct wait *wait, struct kw_str *reply) {
-    struct kw_txn_engine *engine = wait->engine;
-    TAILQ_REMOVE(&engine->waits->queue, wait, entry);
-    if (wait->is_awake) TAILQ_REMOVE(&engine->waits->awake, wait, awake_entry);
-    KW_ASSERT(engine->waits->count > 0);
-    engine->waits->count--;
+    struct kw_txn_scheduler *scheduler = wait->scheduler;
+    TAILQ_REMOVE(&scheduler->waits->queue, wait, entry);
+    if (wait->is_awake) TAILQ_REMOVE(&scheduler->waits->awake, wait, awake_entry);
+    KW_ASSERT(scheduler->waits->count > 0);
+    scheduler->waits->count--;
     record_group_reads(wait);
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     if (reply)
-        kw_request_finish_async(engine->worker, wait->client, reply);
+        kw_request_finish_async(scheduler->worker, wait->client, reply);
     else
-        kw_request_withdraw_async(engine->worker, wait->client);
+        kw_request_withdraw_async(scheduler->worker, wait->client);
     for (size_t i = 0; i < wait->spec.source_count; i++) {
         if (wait->sources[i].tracker_id) send_queue_command(wait, i, false);
         TAILQ_REMOVE(&wait->sources[i].key->sources, &wait->sources[i], entry);
         wait->sources[i].key->readers -= wait->spec.streams != NULL;
         wait->sources[i].key->users--;
     }
-    engine->waits_due = true; /* the next waiter gets any elements that are left */
+    scheduler->waits_due = true; /* the next waiter gets any elements that are left */
     kw_streams_free(wait->spec.streams);
     kw_args_deinit(&wait->args);
     kw_free(wait);
@@ -262,7 +262,7 @@ static void finish_empty(struct wait *wait) {
 
 static void finish_unreachable(struct wait *wait) {
     struct kw_str reply = {0};
-    struct kw_worker *worker = wait->engine->worker;
+    struct kw_worker *worker = wait->scheduler->worker;
     for (size_t i = 0; i < wait->spec.source_count && !reply.len; i++) {
         unsigned slot = wait->sources[i].key->slot;
         (void)kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &reply);
@@ -308,7 +308,7 @@ static void reshape(const struct wait *wait, struct kw_str *reply) {
 /* Pushes back elements that were popped for a client that has disconnected. Returns false if there are none. */
 static bool push_back(const struct wait *wait, const struct kw_str *reply) {
     struct kw_request *client = wait->client;
-    struct kw_worker *worker = wait->engine->worker;
+    struct kw_worker *worker = wait->scheduler->worker;
     struct kw_arg key;
     if (!kw_abandoned_can_requeue(client) || !key_of(reply, &key)) return false;
     kw_request_reply_text(worker, client, reply->data, reply->len);
@@ -317,7 +317,7 @@ static bool push_back(const struct wait *wait, const struct kw_str *reply) {
     return true;
 }
 
-/* The engine sees only the keys that a pop has used, but co-location must cover all of them. */
+/* The scheduler sees only the keys that a pop has used, but co-location must cover all of them. */
 static void record_affinity(const struct wait *wait) {
     struct kw_txn_program program = {0};
     struct kw_txn_summary summary = {.attempts = wait->failed_pops + 1, .ran = true};
@@ -325,7 +325,7 @@ static void record_affinity(const struct wait *wait) {
         kw_txn_program_add_key(&program, &wait->spec.keys[i])->declared = true;
         summary.distributed |= wait->sources[i].key->tracker_id != wait->sources[0].key->tracker_id;
     }
-    kw_txn_affinity_record(wait->engine, &program, &summary, now_us(wait) - wait->attempt_us);
+    kw_txn_affinity_record(wait->scheduler, &program, &summary, now_us(wait) - wait->attempt_us);
     kw_txn_program_deinit(&program);
 }
 
@@ -377,7 +377,7 @@ static void pop(struct wait *wait) {
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     wait->state = POPPING;
     wait->stalled_us = 0;
-    kw_txn_engine_start(wait->engine->worker, &job);
+    kw_txn_scheduler_start(wait->scheduler->worker, &job);
 }
 
 /* Returns true if each key in the range has a new enough answer. Otherwise, requests those that are missing. */
@@ -472,7 +472,7 @@ static void on_durable_reply(void *ctx, struct kw_str *reply) {
 
 /* With 'durable', a read for a consumer group runs as a transaction on its key, which waits for the replicas. */
 static void read_stream(struct wait *wait, size_t source) {
-    struct kw_worker *worker = wait->engine->worker;
+    struct kw_worker *worker = wait->scheduler->worker;
     struct kw_str frame = {0};
     bool is_durable = wait->client->replicas || kw_server_limits(worker->server)->durable;
     kw_streams_query(wait->spec.streams, source, &frame);
@@ -487,7 +487,7 @@ static void read_stream(struct wait *wait, size_t source) {
     size_t argc = kw_request_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
     kw_txn_program_add_command(&job.program, wait->client->cmd, argv, argc);
     wait->pending++;
-    kw_txn_engine_start(worker, &job);
+    kw_txn_scheduler_start(worker, &job);
     kw_free(argv);
     kw_str_deinit(&frame);
 }
@@ -534,7 +534,8 @@ static void save_position(const struct wait *wait) {
     size_t first_id = kw_request_args(wait->client, &argv) - wait->spec.key_count;
     kw_free(argv);
     for (size_t i = 0; wait->spec.streams && i < wait->spec.key_count; i++)
-        kw_blocking_replace_arg(wait->engine->worker, wait->client, first_id + i, kw_streams_id(wait->spec.streams, i));
+        kw_blocking_replace_arg(wait->scheduler->worker, wait->client, first_id + i,
+                                kw_streams_id(wait->spec.streams, i));
     wait->client->until_us = wait->spec.deadline_us;
 }
 
@@ -557,7 +558,7 @@ static void drive(struct wait *wait) {
     } else if (is_outdated(wait)) {
         save_position(wait);
         finish_wait(wait, NULL);
-    } else if (wait->failed && now_us(wait) - wait->failed_us > kw_request_timeout_us(wait->engine->worker)) {
+    } else if (wait->failed && now_us(wait) - wait->failed_us > kw_request_timeout_us(wait->scheduler->worker)) {
         finish_unreachable(wait);
     } else if (wait->spec.streams) {
         drive_streams(wait);
@@ -568,7 +569,7 @@ static void drive(struct wait *wait) {
 }
 
 static void wake(struct wait *wait) {
-    struct wait_list *awake = &wait->engine->waits->awake;
+    struct wait_list *awake = &wait->scheduler->waits->awake;
     if (wait->is_awake) return;
     wait->is_awake = true;
     struct wait *older = TAILQ_LAST(awake, wait_list);
@@ -623,13 +624,13 @@ static void sleep_if_blocked(struct kw_txn_waits *waits, struct wait *wait) {
     if (scan_us < waits->scan_us) waits->scan_us = scan_us;
 }
 
-uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
-    struct kw_txn_waits *waits = engine->waits;
+uint64_t kw_txn_waits_drive(struct kw_txn_scheduler *scheduler) {
+    struct kw_txn_waits *waits = scheduler->waits;
     struct wait *next;
-    engine->waits_due = false;
+    scheduler->waits_due = false;
     if (!waits) return UINT64_MAX;
     (void)kw_tracked_keys_query(&waits->keys); /* a node must track a stream before it is read */
-    wake_waiters(waits, kw_worker_now_us(engine->worker));
+    wake_waiters(waits, kw_worker_now_us(scheduler->worker));
     for (struct wait *wait = TAILQ_FIRST(&waits->awake); wait; wait = next) {
         next = TAILQ_NEXT(wait, awake_entry);
         drive(wait);
@@ -654,7 +655,7 @@ bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
     wait->tried = true;
     wait->unblocked = error;
     wake(wait);
-    wait->engine->waits_due = true;
+    wait->scheduler->waits_due = true;
     return true;
 }
 
@@ -669,13 +670,13 @@ bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, str
     return true;
 }
 
-void kw_txn_waits_tick(struct kw_txn_engine *engine) {
-    struct kw_txn_waits *waits = engine->waits;
+void kw_txn_waits_tick(struct kw_txn_scheduler *scheduler) {
+    struct kw_txn_waits *waits = scheduler->waits;
     if (!waits) return;
     for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
         bool must_close = is_idle(wait) && wait->client->pipeline && wait->client->pipeline->leaving;
         if (must_close) kw_pipeline_client.close(wait->client->pipeline);
-        engine->waits_due = true;
+        scheduler->waits_due = true;
     }
     waits->scan_us = 0;
     kw_tracked_keys_tick(&waits->keys);
@@ -685,39 +686,39 @@ void kw_txn_waits_tick(struct kw_txn_engine *engine) {
 
 void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec) {
     KW_ASSERT(client->flags & KW_REQF_ASYNC);
-    struct kw_txn_engine *engine = kw_txn_engine_of(worker);
+    struct kw_txn_scheduler *scheduler = kw_txn_scheduler_of(worker);
     struct wait *wait = kw_calloc(1, sizeof(*wait) + spec->source_count * sizeof(*wait->sources));
-    if (!engine->waits) {
-        engine->waits = kw_calloc(1, sizeof(*engine->waits));
-        engine->waits->keys.engine = engine;
-        engine->waits->last_ticket = kw_random_u64() >> 2;
-        TAILQ_INIT(&engine->waits->queue);
-        TAILQ_INIT(&engine->waits->awake);
+    if (!scheduler->waits) {
+        scheduler->waits = kw_calloc(1, sizeof(*scheduler->waits));
+        scheduler->waits->keys.scheduler = scheduler;
+        scheduler->waits->last_ticket = kw_random_u64() >> 2;
+        TAILQ_INIT(&scheduler->waits->queue);
+        TAILQ_INIT(&scheduler->waits->awake);
     }
-    wait->engine = engine;
+    wait->scheduler = scheduler;
     wait->client = client;
-    wait->ticket = ++engine->waits->last_ticket;
+    wait->ticket = ++scheduler->waits->last_ticket;
     kw_args_add(&wait->args, spec->keys, spec->key_count);
     kw_args_add(&wait->args, spec->tail, spec->tail_count);
     wait->spec = *spec;
     wait->spec.keys = wait->args.argv;
     wait->spec.tail = wait->args.argv + spec->key_count;
     for (size_t i = 0; i < spec->source_count; i++) {
-        struct kw_tracked_key *key = kw_tracked_key_get(&engine->waits->keys, &spec->keys[i]);
+        struct kw_tracked_key *key = kw_tracked_key_get(&scheduler->waits->keys, &spec->keys[i]);
         wait->sources[i] = (struct kw_wait_source){.wait = wait, .key = key};
         TAILQ_INSERT_TAIL(&key->sources, &wait->sources[i], entry);
         key->readers += spec->streams != NULL;
     }
     if (!spec->streams) require_new_answers(wait);
-    TAILQ_INSERT_TAIL(&engine->waits->queue, wait, entry);
-    engine->waits->count++;
+    TAILQ_INSERT_TAIL(&scheduler->waits->queue, wait, entry);
+    scheduler->waits->count++;
     wake(wait);
-    engine->waits_due = true;
+    scheduler->waits_due = true;
 }
 
-void kw_txn_waits_deinit(struct kw_txn_engine *engine) {
-    if (!engine->waits) return;
-    KW_ASSERT(!TAILQ_FIRST(&engine->waits->queue));
-    kw_tracked_keys_deinit(&engine->waits->keys);
-    kw_free(engine->waits);
+void kw_txn_waits_deinit(struct kw_txn_scheduler *scheduler) {
+    if (!scheduler->waits) return;
+    KW_ASSERT(!TAILQ_FIRST(&scheduler->waits->queue));
+    kw_tracked_keys_deinit(&scheduler->waits->keys);
+    kw_free(scheduler->waits);
 }

@@ -17,7 +17,7 @@
 #include "base/str.h"
 
 struct kw_call;
-struct kw_txn_engine;
+struct kw_txn_scheduler;
 struct kw_request;
 struct kw_worker;
 
@@ -56,10 +56,10 @@ bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error);
 bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, struct kw_str *command);
 
 /* Advances all waiters. Returns the monotonic time of the next deadline in microseconds, or UINT64_MAX. */
-uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine);
+uint64_t kw_txn_waits_drive(struct kw_txn_scheduler *scheduler);
 /* Call about 10 times per second. */
-void kw_txn_waits_tick(struct kw_txn_engine *engine);
+void kw_txn_waits_tick(struct kw_txn_scheduler *scheduler);
 /* Call after the event loop has stopped. */
-void kw_txn_waits_deinit(struct kw_txn_engine *engine);
+void kw_txn_waits_deinit(struct kw_txn_scheduler *scheduler);
 
 #endif

@@ -1,4 +1,4 @@
-/* Builds engine jobs from cross-slot commands, scripts, EXEC and WATCH. Wrapped scripts: see module/txn/hops.c. */
+/* Builds jobs from cross-slot commands, scripts, EXEC and WATCH. Wrapped scripts: see module/txn/hops.c. */
 #include "proxy/txn/cross_slot.h"
 
 #include <limits.h>
@@ -195,7 +195,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     if (!runtime) return false;
     bool read_only = is_read_only_call(call->cmd, script);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
-    kw_txn_engine_new_name(worker, call->replicas, name);
+    kw_txn_scheduler_new_name(worker, call->replicas, name);
     struct kw_str prefix = {0};
     append_prefetch_prefix(session, call->argv[3], &prefix);
     const struct kw_txn_forwarded request = {.name = name,
@@ -205,7 +205,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
                                              .max_bytes = kw_server_limits(worker->server)->cross_slot_max_bytes,
                                              .prefetch_prefix = {prefix.data, prefix.len},
                                              .read_only = read_only,
-                                             .can_lock = !read_only && kw_txn_engine_can_lock(worker),
+                                             .can_lock = !read_only && kw_txn_scheduler_can_lock(worker),
                                              .needs_memory = needs_memory(script, read_only)};
     kw_str_resp_array(frame, KW_WRAPPED_CALL_ARG + call->argc);
     kw_str_resp_text(frame, verb);
@@ -232,14 +232,14 @@ static struct kw_arg parse_handoff(struct kw_arg line, const char *code, struct 
 }
 
 /* The request stays in its pipeline as if it were parked, so that later requests for its slot wait for it. */
-static void submit_to_engine(struct kw_request *req, struct kw_txn_job *job) {
+static void submit_to_scheduler(struct kw_request *req, struct kw_txn_job *job) {
     struct kw_worker *worker = req->pipeline->worker;
     req->pipeline->held_bytes -= req->reply.bytes;
     kw_outq_clear(&req->reply, worker->pool);
     req->flags |= KW_REQF_LOCAL;
     kw_request_begin_async(worker, req);
     kw_dispatch_park(req, 0);
-    kw_txn_engine_start(worker, job);
+    kw_txn_scheduler_start(worker, job);
 }
 
 bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size_t len) {
@@ -258,7 +258,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
     if (!script->text.data && !kw_script_is_loaded(worker->scripts.cache, script)) script = NULL;
     if (script && (restarts || suspended)) {
         add_script(worker, &job, script, kw_arg_is(&call[0], "EVALSHA_RO"), call + 2, argc - KW_WRAPPED_CALL_ARG - 2);
-        submit_to_engine(req, &job);
+        submit_to_scheduler(req, &job);
     } else if (restarts) {
         kw_request_reply_error(worker, req, "%s", KW_NOSCRIPT_ERROR);
     } else if (suspended) {
@@ -321,7 +321,7 @@ static void begin_command(const struct kw_call *call) {
         job.client->sent_us = job.client->start_us;
         job.client->slot = (int16_t)job.program.commands[0].slot;
     }
-    kw_txn_engine_start(session->worker, &job);
+    kw_txn_scheduler_start(session->worker, &job);
 }
 
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
@@ -334,7 +334,7 @@ void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command 
     save_command(session->worker, job.client, argv, argc);
     add_command(session->worker, &job, kw_command_resolve(call_argv, count), call_argv, count);
     kw_free(call_argv);
-    kw_txn_engine_start(session->worker, &job);
+    kw_txn_scheduler_start(session->worker, &job);
 }
 
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
@@ -358,7 +358,7 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
         if (!kw_namespace_is_internal(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, &key);
     }
     job.watches = kw_watch_take_set(&session->pipeline);
-    kw_txn_engine_start(session->worker, &job);
+    kw_txn_scheduler_start(session->worker, &job);
 }
 
 /* ---- WATCH */
@@ -397,7 +397,7 @@ static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str
  */
 void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames) {
     const struct kw_str *watched = &session->pipeline.cold->watched;
-    if (!kw_txn_engine_can_lock(session->worker) || watched->len == 0) return;
+    if (!kw_txn_scheduler_can_lock(session->worker) || watched->len == 0) return;
     struct kw_txn_program used = {0};
     struct kw_str unused = {0};
     size_t count = 0;

@@ -1,7 +1,4 @@
-/*
- * Records which keys are used together: by name for key_sampling.h, and by slot so that the metadata leader can move
- * slots to one shard (meta/migration/slot_colocation.h). This proxy's samples are collected under a mutex.
- */
+/* Collects the samples of all workers under a mutex, and reports them from the first worker. */
 #include "proxy/txn/key_sampling.h"
 
 #include <pthread.h>
@@ -12,12 +9,11 @@
 #include "base/clock.h"
 #include "cluster/family_learning/learner.h"
 #include "cluster/keyspace/numbered_databases.h"
-#include "cluster/slot.h"
+#include "cluster/txn/program.h"
 #include "proxy/core/leader_client.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"
-#include "proxy/txn/engine_internal.h"
 
 enum { REPORT_MS = 1000, LATEST_TTL_MS = 10 * 1000, TIMEOUT_MS = 2000 };
 
@@ -72,6 +68,22 @@ static bool add_sample(struct kw_server *server, struct kw_sample sample, const 
     server->advice->is_due = true;
     pthread_mutex_unlock(&server->advice->lock);
     return sample.queue.library != 0;
+}
+
+bool kw_advice_sample(struct kw_server *server, const struct kw_txn_program *program, unsigned attempts,
+                      uint64_t elapsed_us) {
+    struct kw_sample sample = {.weight = 1, .us = (uint32_t)elapsed_us, .attempts = (uint16_t)attempts};
+    struct names names;
+    names.count = 0;
+    size_t other = 0;
+    while (other < program->key_count && program->keys[other]->slot == program->keys[0]->slot) other++;
+    if (other == program->key_count) return false;
+    /* A key in another slot comes last, so that the sample keeps its name. */
+    for (size_t i = 0; i < program->key_count && names.count < KW_SAMPLE_KEYS - 1; i++) {
+        if (i != other) add_name(&names, (struct kw_arg){program->keys[i]->name, program->keys[i]->len});
+    }
+    add_name(&names, (struct kw_arg){program->keys[other]->name, program->keys[other]->len});
+    return add_sample(server, sample, &names);
 }
 
 /* ---- Results. The caller of these two functions holds the lock. */
@@ -181,107 +193,4 @@ void kw_cmd_keyway_advice(struct kw_command_call *call) {
         evaluate_locally(worker->server, call->resp, call->out);
     }
     pthread_mutex_unlock(&advice->lock);
-}
-
-/* ---- Slot affinity */
-
-/*
- * A transaction's anchor is the lowest of its most frequently used slots, so that scripts whose keys overlap agree on
- * it. Each other slot remembers one anchor and the time that transactions with it have taken. Transactions with other
- * anchors reduce that time faster (a weighted Boyer-Moore majority vote), so a slot whose partners keep changing never
- * qualifies. Counting time instead of transactions makes a pair that is slow because of network latency qualify as soon
- * as one that is merely frequent.
- */
-
-enum {
-    ROUND_US = 10 * 1000 * 1000, /* interval at which all costs are reset */
-    THRESHOLD_US = 200 * 1000,   /* about what it costs to migrate a slot with 10,000 small keys */
-    MIN_COST_US = 1000,
-    MAX_COST_US = THRESHOLD_US / 10, /* so that one stall does not move a slot */
-    OTHER_ANCHOR_WEIGHT = 4,
-};
-
-static void vote(struct kw_txn_engine *engine, uint16_t slot, uint16_t anchor, uint32_t cost_us) {
-    KW_ASSERT(slot != anchor && anchor < KW_SLOT_COUNT);
-    struct kw_txn_partner *partner = &engine->partners[slot];
-    if (partner->cost_us >= THRESHOLD_US) return;
-    if (partner->anchor == anchor) {
-        partner->cost_us += cost_us;
-        if (partner->cost_us >= THRESHOLD_US)
-            kw_worker_leader_notify(engine->worker, "TOGETHER", (const unsigned[]){slot, anchor, partner->has_queue},
-                                    3);
-    } else if (partner->cost_us > OTHER_ANCHOR_WEIGHT * cost_us) {
-        partner->cost_us -= OTHER_ANCHOR_WEIGHT * cost_us;
-    } else {
-        partner->anchor = anchor;
-        partner->cost_us = cost_us;
-    }
-}
-
-/* Returns a transaction's cost. Co-located slots are charged the distributed average, so that they stay together. */
-static uint32_t cost_of(struct kw_txn_engine *engine, bool distributed, uint64_t elapsed_us) {
-    uint64_t cost_us = distributed ? elapsed_us : engine->distributed_us;
-    cost_us = cost_us < MIN_COST_US ? MIN_COST_US : cost_us > MAX_COST_US ? MAX_COST_US : cost_us;
-    if (distributed) engine->distributed_us = (3 * engine->distributed_us + cost_us) / 4;
-    return (uint32_t)cost_us;
-}
-
-/* Counts a use of each declared key's slot. Returns the anchor, or KW_SLOT_COUNT if there is only one slot. */
-static uint16_t choose_anchor(struct kw_txn_engine *engine, const struct kw_txn_program *program) {
-    uint32_t max_uses = 0;
-    uint16_t anchor = KW_SLOT_COUNT;
-    unsigned slot_count = 0;
-    engine->recorded++;
-    for (size_t i = 0; i < program->key_count; i++) {
-        struct kw_txn_partner *partner = &engine->partners[program->keys[i]->slot];
-        if (!program->keys[i]->declared || partner->last_use == engine->recorded) continue;
-        partner->last_use = engine->recorded;
-        slot_count++;
-        if (++partner->uses > max_uses) max_uses = partner->uses;
-    }
-    for (size_t i = 0; i < program->key_count && slot_count > 1; i++) {
-        const struct kw_txn_key *key = program->keys[i];
-        bool is_frequent = engine->partners[key->slot].uses >= max_uses - max_uses / 8;
-        if (key->declared && is_frequent && key->slot < anchor) anchor = key->slot;
-    }
-    return anchor;
-}
-
-/* Unlike affinity, a key family also helps with the keys that a script has not declared. */
-static void sample_keys(struct kw_txn_engine *engine, const struct kw_txn_program *program, unsigned attempts,
-                        uint64_t elapsed_us) {
-    struct kw_sample sample = {.weight = 1, .us = (uint32_t)elapsed_us, .attempts = (uint16_t)attempts};
-    struct names names;
-    names.count = 0;
-    size_t other = 0;
-    while (other < program->key_count && program->keys[other]->slot == program->keys[0]->slot) other++;
-    if (other == program->key_count) return;
-    /* A key in another slot comes last, so that the sample keeps its name. */
-    for (size_t i = 0; i < program->key_count && names.count < KW_SAMPLE_KEYS - 1; i++) {
-        if (i != other) add_name(&names, (struct kw_arg){program->keys[i]->name, program->keys[i]->len});
-    }
-    add_name(&names, (struct kw_arg){program->keys[other]->name, program->keys[other]->len});
-    if (!add_sample(engine->worker->server, sample, &names)) return;
-    for (size_t i = 0; i < program->key_count; i++) {
-        const struct kw_txn_key *key = program->keys[i];
-        struct kw_arg name = kw_patterns_strip_learned((struct kw_arg){key->name, key->len});
-        engine->partners[key->slot].has_queue |= !kw_slot_has_tag(name.data, name.len);
-    }
-}
-
-void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,
-                            const struct kw_txn_summary *summary, uint64_t elapsed_us) {
-    uint64_t now_us = kw_worker_now_us(engine->worker);
-    if (now_us - engine->round_us > ROUND_US) {
-        memset(engine->partners, 0, sizeof(engine->partners));
-        engine->round_us = now_us;
-    }
-    sample_keys(engine, program, summary->ran ? summary->attempts : 0, elapsed_us);
-    uint16_t anchor = choose_anchor(engine, program);
-    if (anchor == KW_SLOT_COUNT) return;
-    uint32_t cost_us = cost_of(engine, summary->distributed, elapsed_us);
-    for (size_t i = 0; i < program->key_count && summary->ran; i++) {
-        const struct kw_txn_key *key = program->keys[i];
-        if (key->declared && key->slot != anchor) vote(engine, key->slot, anchor, cost_us);
-    }
 }

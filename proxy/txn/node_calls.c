@@ -18,20 +18,20 @@
 #include "proxy/request/active.h"
 #include "proxy/request/durable.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/engine_internal.h"
+#include "proxy/txn/scheduler_internal.h"
 #include "proxy/upstream/script_load.h"
 #include "proxy/upstream/upstream.h"
 #include "proxy/upstream/watch_set.h"
 
 void kw_txn_transfer_complete(struct kw_txn_transfer *transfer) {
-    struct kw_txn_engine *engine = transfer->run->engine;
+    struct kw_txn_scheduler *scheduler = transfer->run->scheduler;
     transfer->next = NULL;
-    *engine->completed_tail = transfer;
-    engine->completed_tail = &transfer->next;
+    *scheduler->completed_tail = transfer;
+    scheduler->completed_tail = &transfer->next;
 }
 
 void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands) {
-    uint64_t now_us = kw_worker_now_us(run->engine->worker);
+    uint64_t now_us = kw_worker_now_us(run->scheduler->worker);
     if (!run->timing.round_trip_us || now_us - sent_us < run->timing.round_trip_us)
         run->timing.round_trip_us = now_us - sent_us;
     if (!runs_commands) return;
@@ -105,7 +105,7 @@ static void watch_keys(struct kw_txn_run *run, const struct kw_txn_call *call) {
     struct kw_str lock_hash = {0};
     if (run->read_attempt != kw_txn_summary_of(run->txn)->attempts) {
         kw_watch_set_free(run->read_watches);
-        run->read_watches = kw_watch_set_new(run->engine->worker, kw_txn_program_of(run->txn)->resp);
+        run->read_watches = kw_watch_set_new(run->scheduler->worker, kw_txn_program_of(run->txn)->resp);
         run->read_attempt = kw_txn_summary_of(run->txn)->attempts;
     }
     for (size_t i = 0; i < call->watch_count; i++) {
@@ -136,7 +136,7 @@ static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struc
 /* Returns false if nothing was sent. `error` then has the reason, if the client should get one. */
 static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_txn_run *run = transfer->run;
-    struct kw_worker *worker = run->engine->worker;
+    struct kw_worker *worker = run->scheduler->worker;
     struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
     const struct kw_request write = {.slot = (int16_t)transfer->call->slot, .replicas = (uint8_t)run->replicas};
     if (!node || node->failed) {
@@ -181,13 +181,13 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
         pipeline->written.ranges |= kw_slot_range_bit(transfer->call->slot);
         kw_written_add(&pipeline->written, transfer->call->slot);
     }
-    struct kw_txn_time time = kw_txn_now(run->engine->worker);
+    struct kw_txn_time time = kw_txn_now(run->scheduler->worker);
     if (transfer->state == KW_TRANSFER_VALIDATING) {
         kw_txn_on_validation(run->txn, transfer->call, transfer->unchanged, &time);
     } else {
         kw_txn_on_outcome(run->txn, transfer->call, outcome, reply, &time);
     }
-    if (kw_txn_summary_of(run->txn)->stale_topology) kw_server_refresh_topology(run->engine->worker->server);
+    if (kw_txn_summary_of(run->txn)->stale_topology) kw_server_refresh_topology(run->scheduler->worker->server);
     kw_txn_run_wake(run);
     kw_free(transfer->reply);
     kw_free(transfer);
@@ -214,7 +214,7 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
         return;
     }
     if (call->watch) watch_keys(run, call);
-    struct kw_node *node = kw_worker_owner(run->engine->worker, call->slot);
+    struct kw_node *node = kw_worker_owner(run->scheduler->worker, call->slot);
     struct kw_link *watching =
         call->watch_count && is_tracked(transfer) ? kw_watch_set_link(run->read_watches, node) : NULL;
     /* The step uses another link, so it must wait until the WATCH has taken effect. */
@@ -237,7 +237,7 @@ static void collect(struct kw_txn_transfer *transfer) {
     if (reply.data && transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT && strncmp(reply.data, "*1\r\n", 4) == 0)
         reply = (struct kw_arg){reply.data + 4, reply.len - 4};
     enum kw_txn_outcome lost = transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
-    struct kw_worker *worker = transfer->run->engine->worker;
+    struct kw_worker *worker = transfer->run->scheduler->worker;
     unsigned slot = transfer->call->slot;
     struct kw_str outage = {0};
     if (transfer->met_outage && kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &outage))
@@ -246,11 +246,11 @@ static void collect(struct kw_txn_transfer *transfer) {
     kw_str_deinit(&outage);
 }
 
-void kw_txn_transfers_collect(struct kw_txn_engine *engine) {
-    while (engine->completed) {
-        struct kw_txn_transfer *transfer = engine->completed;
-        engine->completed = transfer->next;
-        if (!engine->completed) engine->completed_tail = &engine->completed;
+void kw_txn_transfers_collect(struct kw_txn_scheduler *scheduler) {
+    while (scheduler->completed) {
+        struct kw_txn_transfer *transfer = scheduler->completed;
+        scheduler->completed = transfer->next;
+        if (!scheduler->completed) scheduler->completed_tail = &scheduler->completed;
         collect(transfer);
     }
 }

@@ -10,7 +10,7 @@
 #include "base/base.h"
 #include "cluster/redis_reply.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/engine_internal.h"
+#include "proxy/txn/scheduler_internal.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
@@ -22,7 +22,7 @@ enum {
 /* The steps on one link that wait for replicas. */
 struct kw_txn_replication {
     struct kw_txn_replication *next;
-    struct kw_txn_engine *engine;
+    struct kw_txn_scheduler *scheduler;
     struct kw_link *link;            /* borrowed; its loss is reported before it is freed */
     struct kw_txn_transfer *covered; /* list of the steps that were sent before the round in flight */
     struct kw_txn_transfer *later;   /* list of the others */
@@ -125,14 +125,14 @@ static struct kw_txn_replication **find(struct kw_txn_replication **at, const st
 }
 
 static void end_round(struct kw_txn_replication *replication) {
-    struct kw_txn_engine *engine = replication->engine;
-    *find(&engine->confirming, replication->link) = replication->next;
+    struct kw_txn_scheduler *scheduler = replication->scheduler;
+    *find(&scheduler->confirming, replication->link) = replication->next;
     if (!replication->covered && !replication->later) {
         kw_free(replication);
         return;
     }
-    replication->next = engine->replications;
-    engine->replications = replication;
+    replication->next = scheduler->replications;
+    scheduler->replications = replication;
 }
 
 static void abandon(struct kw_txn_replication *replication) {
@@ -215,12 +215,12 @@ static int send_round(struct kw_txn_replication *replication) {
 
 void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *link) {
     KW_ASSERT(transfer->state == KW_TRANSFER_SENT && transfer->link == link);
-    struct kw_txn_engine *engine = transfer->run->engine;
-    struct kw_txn_replication **at = find(&engine->confirming, link);
-    if (!*at) at = find(&engine->replications, link);
+    struct kw_txn_scheduler *scheduler = transfer->run->scheduler;
+    struct kw_txn_replication **at = find(&scheduler->confirming, link);
+    if (!*at) at = find(&scheduler->replications, link);
     if (!*at) {
         *at = kw_malloc(sizeof(**at));
-        **at = (struct kw_txn_replication){.engine = engine, .link = link};
+        **at = (struct kw_txn_replication){.scheduler = scheduler, .link = link};
     }
     transfer->state = KW_TRANSFER_REPLICATING;
     transfer->next = (*at)->later;
@@ -233,19 +233,19 @@ static void finish_rejected(struct kw_txn_transfer **list) {
         if (transfer->met_outage) {
             *list = transfer->next;
             kw_txn_transfer_complete(transfer);
-            kw_worker_wake(transfer->run->engine->worker);
+            kw_worker_wake(transfer->run->scheduler->worker);
         } else {
             list = &transfer->next;
         }
     }
 }
 
-void kw_txn_replication_flush(struct kw_txn_engine *engine) {
-    while (engine->replications) {
-        struct kw_txn_replication *replication = engine->replications;
-        engine->replications = replication->next;
-        replication->next = engine->confirming;
-        engine->confirming = replication;
+void kw_txn_replication_flush(struct kw_txn_scheduler *scheduler) {
+    while (scheduler->replications) {
+        struct kw_txn_replication *replication = scheduler->replications;
+        scheduler->replications = replication->next;
+        replication->next = scheduler->confirming;
+        scheduler->confirming = replication;
         finish_rejected(&replication->covered);
         finish_rejected(&replication->later);
         if (!replication->covered && !replication->later) {

@@ -1,7 +1,4 @@
-/*
- * Transaction scheduler: admits runs in key order, drives each when a reply arrives or its timer expires, and recovers
- * the transactions of dead proxies.
- */
+/* Admits runs in key order, and drives each when a reply arrives or its timer expires. */
 #include "proxy/txn/scheduler.h"
 
 #include <stdio.h>
@@ -12,9 +9,7 @@
 #include "base/clock.h"
 #include "base/hash.h"
 #include "base/log.h"
-#include "base/resp/value_reader.h"
 #include "cluster/catalog/command.h"
-#include "cluster/failover/witness.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/nodes/server_module.h"
 #include "lua/client_scripts/script.h"
@@ -26,11 +21,9 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/async.h"
-#include "proxy/request/durable.h"
-#include "proxy/request/lock_retry.h"
 #include "proxy/request/watch.h"
 #include "proxy/txn/blocking_wait.h"
-#include "proxy/txn/engine_internal.h"
+#include "proxy/txn/scheduler_internal.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
 #include "proxy/upstream/watch_set.h"
@@ -46,28 +39,28 @@ struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
 }
 
 static void on_timer(uv_timer_t *timer) {
-    struct kw_txn_engine *engine = timer->data;
-    engine->timer_fired = true;
-    kw_worker_wake(engine->worker); /* the loop would otherwise wait for I/O first */
+    struct kw_txn_scheduler *scheduler = timer->data;
+    scheduler->timer_fired = true;
+    kw_worker_wake(scheduler->worker); /* the loop would otherwise wait for I/O first */
 }
 
-struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker) {
+struct kw_txn_scheduler *kw_txn_scheduler_of(struct kw_worker *worker) {
     if (worker->txn) return worker->txn;
-    struct kw_txn_engine *engine = kw_calloc(1, sizeof(*engine));
-    engine->worker = worker;
-    engine->completed_tail = &engine->completed;
-    engine->timer_us = UINT64_MAX;
-    uv_timer_init(&worker->loop, &engine->timer);
-    engine->timer.data = engine;
-    return worker->txn = engine;
+    struct kw_txn_scheduler *scheduler = kw_calloc(1, sizeof(*scheduler));
+    scheduler->worker = worker;
+    scheduler->completed_tail = &scheduler->completed;
+    scheduler->timer_us = UINT64_MAX;
+    uv_timer_init(&worker->loop, &scheduler->timer);
+    scheduler->timer.data = scheduler;
+    return worker->txn = scheduler;
 }
 
-static void arm_timer(struct kw_txn_engine *engine, uint64_t wake_us) {
-    uint64_t now_us = kw_worker_now_us(engine->worker);
-    if (wake_us >= engine->timer_us || engine->worker->stopping) return;
-    engine->timer_us = wake_us;
+static void arm_timer(struct kw_txn_scheduler *scheduler, uint64_t wake_us) {
+    uint64_t now_us = kw_worker_now_us(scheduler->worker);
+    if (wake_us >= scheduler->timer_us || scheduler->worker->stopping) return;
+    scheduler->timer_us = wake_us;
     /* Timers count whole milliseconds. A shorter delay polls the loop. */
-    uv_timer_start(&engine->timer, on_timer, wake_us > now_us ? (wake_us - now_us + 750) / 1000 : 0, 0);
+    uv_timer_start(&scheduler->timer, on_timer, wake_us > now_us ? (wake_us - now_us + 750) / 1000 : 0, 0);
 }
 
 /* ---- Cluster callbacks and options */
@@ -93,7 +86,7 @@ static enum kw_txn_locking check_locking(void *ctx, const char **reason) {
     return KW_TXN_LOCKING_UNAVAILABLE;
 }
 
-bool kw_txn_engine_can_lock(struct kw_worker *worker) {
+bool kw_txn_scheduler_can_lock(struct kw_worker *worker) {
     return worker->server->may_lock;
 }
 
@@ -102,20 +95,13 @@ static unsigned required_replicas(const struct kw_worker *worker, unsigned repli
     return replicas > durable ? replicas : durable;
 }
 
-void kw_txn_engine_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]) {
+void kw_txn_scheduler_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]) {
     snprintf(name, KW_TXN_NAME_SIZE, "%.12s.%x.%llx/%c", worker->server->info.run_id, worker->index,
-             (unsigned long long)++kw_txn_engine_of(worker)->name_seq,
+             (unsigned long long)++kw_txn_scheduler_of(worker)->name_seq,
              (char)('0' + required_replicas(worker, replicas)));
 }
 
-/* Returns the durability in the name that is part of a transaction's ID. */
-static unsigned replicas_of_id(const struct kw_arg *id) {
-    const char *slash = memchr(id->data, '/', id->len);
-    size_t replicas = slash ? kw_digits(slash + 1, id->data + id->len) : 0;
-    return replicas <= KW_DURABLE_MAX ? (unsigned)replicas : 0;
-}
-
-static struct kw_txn_options default_options(struct kw_worker *worker, unsigned replicas) {
+struct kw_txn_options kw_txn_default_options(struct kw_worker *worker, unsigned replicas) {
     const struct kw_limits *limits = kw_server_limits(worker->server);
     struct kw_txn_options options = {.cluster = {shard_of, check_locking, worker},
                                      .hop_script = kw_lua_hop_script(),
@@ -124,7 +110,7 @@ static struct kw_txn_options default_options(struct kw_worker *worker, unsigned 
                                      .max_bytes = limits->cross_slot_max_bytes,
                                      .max_hops = limits->cross_slot_max_hops,
                                      .durable = required_replicas(worker, replicas) > 0};
-    kw_txn_engine_new_name(worker, replicas, options.name);
+    kw_txn_scheduler_new_name(worker, replicas, options.name);
     return options;
 }
 
@@ -140,9 +126,9 @@ static uint16_t any_available_slot(struct kw_worker *worker) {
 
 static void join_bucket(struct kw_txn_run *run, unsigned bucket) {
     KW_ASSERT(bucket < KW_TXN_QUEUE_BUCKETS);
-    struct kw_txn_run *last = run->engine->last_in_bucket[bucket];
+    struct kw_txn_run *last = run->scheduler->last_in_bucket[bucket];
     if (last == run) return;
-    run->engine->last_in_bucket[bucket] = run;
+    run->scheduler->last_in_bucket[bucket] = run;
     kw_str_append(&run->buckets, &bucket, sizeof(bucket));
     if (!last) return;
     kw_str_append(&last->successors, &run, sizeof(struct kw_txn_run *));
@@ -159,7 +145,7 @@ static void join_queue(struct kw_txn_run *run, bool takes_token) {
 
 static void leave_queue(struct kw_txn_run *run) {
     for (size_t i = 0; i < run->buckets.len / sizeof(unsigned); i++) {
-        struct kw_txn_run **last = &run->engine->last_in_bucket[((const unsigned *)run->buckets.data)[i]];
+        struct kw_txn_run **last = &run->scheduler->last_in_bucket[((const unsigned *)run->buckets.data)[i]];
         if (*last == run) *last = NULL;
     }
     for (size_t i = 0; i < run->successors.len / sizeof(struct kw_txn_run *); i++) {
@@ -177,16 +163,18 @@ void kw_txn_run_wake(struct kw_txn_run *run) {
     if (run->due) return;
     run->due = true;
     run->next_due = NULL;
-    *(run->engine->due ? &run->engine->last_due->next_due : &run->engine->due) = run;
-    run->engine->last_due = run;
+    *(run->scheduler->due ? &run->scheduler->last_due->next_due : &run->scheduler->due) = run;
+    run->scheduler->last_due = run;
 }
 
-static struct kw_txn_run *add_run(struct kw_txn_engine *engine, struct kw_txn *txn, unsigned replicas) {
+struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas) {
     struct kw_txn_run *run = kw_malloc(sizeof(*run));
-    *run = (struct kw_txn_run){
-        .next = engine->runs, .engine = engine, .txn = txn, .replicas = required_replicas(engine->worker, replicas)};
-    if (engine->runs) engine->runs->prev = run;
-    engine->runs = run;
+    *run = (struct kw_txn_run){.next = scheduler->runs,
+                               .scheduler = scheduler,
+                               .txn = txn,
+                               .replicas = required_replicas(scheduler->worker, replicas)};
+    if (scheduler->runs) scheduler->runs->prev = run;
+    scheduler->runs = run;
     return run;
 }
 
@@ -210,12 +198,12 @@ static void log_outcome(const struct kw_txn *txn) {
 }
 
 static void remove_run(struct kw_txn_run *run) {
-    struct kw_txn_engine *engine = run->engine;
-    *(run->prev ? &run->prev->next : &engine->runs) = run->next;
+    struct kw_txn_scheduler *scheduler = run->scheduler;
+    *(run->prev ? &run->prev->next : &scheduler->runs) = run->next;
     if (run->next) run->next->prev = run->prev;
     leave_queue(run);
     log_outcome(run->txn);
-    engine->worker->stats.txn_recoveries +=
+    scheduler->worker->stats.txn_recoveries +=
         kw_txn_summary_of(run->txn)->recovered && !kw_txn_summary_of(run->txn)->parked;
     kw_watch_set_free(run->client_watches);
     kw_watch_set_free(run->read_watches);
@@ -223,15 +211,15 @@ static void remove_run(struct kw_txn_run *run) {
     kw_free(run);
 }
 
-static struct kw_script_profile *profile_of(struct kw_txn_engine *engine, const struct kw_txn_source *source) {
-    return &kw_script_of_digest(engine->worker->scripts.cache, (struct kw_arg){source->sha1, KW_SHA1_HEX})->profile;
+static struct kw_script_profile *profile_of(struct kw_txn_scheduler *scheduler, const struct kw_txn_source *source) {
+    return &kw_script_of_digest(scheduler->worker->scripts.cache, (struct kw_arg){source->sha1, KW_SHA1_HEX})->profile;
 }
 
 /* Returns the profile of a program that consists of one script call, and otherwise NULL. */
-static struct kw_script_profile *single_script_profile(struct kw_txn_engine *engine,
+static struct kw_script_profile *single_script_profile(struct kw_txn_scheduler *scheduler,
                                                        const struct kw_txn_program *program) {
     bool is_single = !program->is_multi && program->source_count == 1;
-    return is_single ? profile_of(engine, program->sources) : NULL;
+    return is_single ? profile_of(scheduler, program->sources) : NULL;
 }
 
 static void update_script_profiles(struct kw_txn_run *run) {
@@ -240,13 +228,13 @@ static void update_script_profiles(struct kw_txn_run *run) {
     for (size_t i = 0; i < program->source_count; i++) {
         const struct kw_txn_source *source = &program->sources[i];
         if (summary->invalid_script && program->source_count == 1)
-            kw_scripts_unregister(run->engine->worker->server->scripts, source->text.data, source->text.len);
-        struct kw_script_profile *profile = profile_of(run->engine, source);
+            kw_scripts_unregister(run->scheduler->worker->server->scripts, source->text.data, source->text.len);
+        struct kw_script_profile *profile = profile_of(run->scheduler, source);
         kw_script_reach_record(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
-                               kw_worker_now_us(run->engine->worker));
+                               kw_worker_now_us(run->scheduler->worker));
     }
     struct kw_script_profile *single =
-        summary->ran && summary->distributed ? single_script_profile(run->engine, program) : NULL;
+        summary->ran && summary->distributed ? single_script_profile(run->scheduler, program) : NULL;
     if (!single) return;
     kw_script_profile_record_home(single, summary->read_at_home);
     if (summary->better_home != SIZE_MAX) single->home_key = (unsigned)summary->better_home;
@@ -264,9 +252,9 @@ static void record_slow(const struct kw_txn_run *run, const struct kw_request *c
     uint64_t first_us = client->wrapped_script ? client->sent_us : client->start_us;
     uint64_t network_us = run->timing.rounds ? (run->timing.rounds - 1) * run->timing.round_trip_us : 0;
     struct kw_slow_times times = {.node_us = run->timing.commands_us - network_us, .lock_us = run->timing.lock_us};
-    uint64_t running_us = kw_worker_now_us(run->engine->worker) - first_us;
+    uint64_t running_us = kw_worker_now_us(run->scheduler->worker) - first_us;
     if (running_us > times.node_us + times.lock_us) times.hop_us = running_us - times.node_us - times.lock_us;
-    kw_slowlog_observe_txn(run->engine->worker, client, total_us, &times);
+    kw_slowlog_observe_txn(run->scheduler->worker, client, total_us, &times);
 }
 
 /* A step names only one of the slots that it writes to, and some steps can follow the reply. */
@@ -289,7 +277,7 @@ static void blame_outage(struct kw_worker *worker, const struct kw_txn_program *
 }
 
 static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
-    struct kw_worker *worker = run->engine->worker;
+    struct kw_worker *worker = run->scheduler->worker;
     struct kw_request *client = run->client;
     run->client = NULL;
     if (!kw_txn_summary_of(run->txn)->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT"))
@@ -297,7 +285,7 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     count_reply(&worker->stats, kw_txn_summary_of(run->txn), reply);
     update_script_profiles(run);
     record_writes(client->pipeline, kw_txn_program_of(run->txn));
-    kw_txn_affinity_record(run->engine, kw_txn_program_of(run->txn), kw_txn_summary_of(run->txn),
+    kw_txn_affinity_record(run->scheduler, kw_txn_program_of(run->txn), kw_txn_summary_of(run->txn),
                            kw_worker_now_us(worker) - run->start_us);
     if (run->on_reply) {
         run->on_reply(run->ctx, reply);
@@ -328,7 +316,7 @@ static bool may_use_outdated_name(const struct kw_txn_run *run) {
 
 /* A replay starts a new transaction with a new timeout. One that has waited long enough is left to time out instead. */
 static bool is_overdue(const struct kw_txn_run *run) {
-    struct kw_worker *worker = run->engine->worker;
+    struct kw_worker *worker = run->scheduler->worker;
     uint64_t deadline_us = run->client->start_us + run->timing.commands_us + kw_request_timeout_us(worker);
     return !run->on_reply && kw_worker_now_us(worker) >= deadline_us;
 }
@@ -345,7 +333,7 @@ static bool withdraws(struct kw_txn_run *run) {
     if (run->on_reply)
         deliver_reply(run, &nil);
     else
-        kw_request_withdraw_async(run->engine->worker, client);
+        kw_request_withdraw_async(run->scheduler->worker, client);
     kw_str_deinit(&nil);
     remove_run(run);
     return true;
@@ -354,7 +342,7 @@ static bool withdraws(struct kw_txn_run *run) {
 static void drive(struct kw_txn_run *run) {
     KW_ASSERT(run->due);
     if (withdraws(run)) return;
-    struct kw_txn_time time = kw_txn_now(run->engine->worker);
+    struct kw_txn_time time = kw_txn_now(run->scheduler->worker);
     if (!run->start_us) run->start_us = time.now_us;
     for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
     if (run->timing.locking_since_us) run->timing.lock_us += time.now_us - run->timing.locking_since_us;
@@ -366,20 +354,20 @@ static void drive(struct kw_txn_run *run) {
     if (kw_txn_is_finished(run->txn)) {
         remove_run(run);
     } else {
-        arm_timer(run->engine, kw_txn_wake_us(run->txn));
+        arm_timer(run->scheduler, kw_txn_wake_us(run->txn));
     }
 }
 
-void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
-    struct kw_txn_engine *engine = kw_txn_engine_of(worker);
-    struct kw_txn_options options = default_options(worker, job->client->replicas);
+void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
+    struct kw_txn_scheduler *scheduler = kw_txn_scheduler_of(worker);
+    struct kw_txn_options options = kw_txn_default_options(worker, job->client->replicas);
     struct kw_txn_time time = kw_txn_now(worker);
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     options.takes_token = job->takes_token;
     options.token_levels = job->token_levels;
     if (job->copies_any_size) options.max_bytes = INT64_MAX;
     options.expects_reads = job->expects_reads;
-    const struct kw_script_profile *profile = single_script_profile(engine, &job->program);
+    const struct kw_script_profile *profile = single_script_profile(scheduler, &job->program);
     if (profile && profile->home_key < job->program.key_count) job->program.home_key = profile->home_key;
     options.expects_home = profile && kw_script_profile_expects_home(profile);
     options.client_watches = job->watches != NULL;
@@ -387,7 +375,7 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn *txn = job->resumed_id.data ? kw_txn_resume(&job->resumed_id, &job->program, &options, &time)
                                               : kw_txn_new(&job->program, &options, &time);
     KW_ASSERT(txn);
-    struct kw_txn_run *run = add_run(engine, txn, job->client->replicas);
+    struct kw_txn_run *run = kw_txn_run_new(scheduler, txn, job->client->replicas);
     run->client = job->client;
     run->on_reply = job->on_reply;
     run->ctx = job->ctx;
@@ -399,132 +387,14 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     if (run->predecessors == 0) kw_txn_run_wake(run);
 }
 
-/* ---- Recovery */
-
-/*
- * Recovery after a proxy dies in a transaction. One worker on each proxy queries the module on every primary for slots
- * with long-held locks, samples those locks, and starts a recovery (kw_txn_recover) for each overdue holder. A node
- * that cannot be queried is skipped until the next sweep.
- */
-
-enum { SWEEP_US = 200 * 1000, IDLE_SWEEP_US = 5 * 1000 * 1000, MAX_SAMPLED_SLOTS = 64 };
-
-struct sweep {
-    struct kw_internal_call call;
-    struct kw_txn_engine *engine;
-    uint16_t slots[MAX_SAMPLED_SLOTS];
-    size_t slot_count;
-};
-
-/* Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. */
-static void recover(struct kw_txn_engine *engine, const struct kw_arg *id, unsigned slot) {
-    KW_ASSERT(slot < KW_SLOT_COUNT);
-    for (const struct kw_txn_run *run = engine->runs; run; run = run->next) {
-        if (kw_arg_is(id, kw_txn_id(run->txn))) return;
-    }
-    unsigned replicas = replicas_of_id(id);
-    /* A proxy that has no durable writes of its own would never send a durable step. */
-    if (engine->worker->server->may_lock_known && !kw_durable_is_recorded(engine->worker, replicas)) replicas = 0;
-    struct kw_txn_options options = default_options(engine->worker, replicas);
-    struct kw_txn_time time = kw_txn_now(engine->worker);
-    struct kw_txn *txn = kw_txn_recover(id, slot, &options, &time);
-    if (txn) kw_txn_run_wake(add_run(engine, txn, replicas));
-}
-
-static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
-    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
-    struct kw_resp_reader reply = kw_resp_reader_over(text ? text : "", len);
-    struct kw_arg fields = kw_resp_take_string(&reply);
-    struct kw_resp_reader reader = kw_resp_reader_over(fields.data, fields.len);
-    (void)kw_resp_take_string(&reader);
-    while (kw_resp_peek(&reader) && !sweep->engine->worker->draining) {
-        struct kw_arg id = kw_resp_take_string(&reader);
-        unsigned slot = (unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT;
-        if (!reader.failed) recover(sweep->engine, &id, slot);
-    }
-    kw_free(text);
-    kw_free(sweep);
-}
-
-static void sample_locks(struct kw_worker *worker, void *ctx) {
-    struct sweep *sweep = ctx;
-    KW_ASSERT(sweep->slot_count > 0);
-    struct kw_node *node = kw_worker_owner(worker, sweep->slots[0]);
-    struct kw_link *link = node && !node->failed && !worker->draining ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
-    struct kw_txn_call call = {0};
-    sweep->call.on_reply = on_holders;
-    kw_txn_sample_call(&call, sweep->slots, sweep->slot_count);
-    if (!link || !kw_txn_send_step(link, &call, &sweep->call)) kw_free(sweep);
-    kw_str_deinit(&call.request);
-}
-
-/* Reports the parked slots in the reply to KW.SLOTS, and returns the number of the others, which come first. */
-static size_t note_parked_slots(struct kw_worker *worker, struct kw_resp_reader reader, size_t count) {
-    size_t others = 0;
-    for (size_t i = 0; i < count; i++) {
-        unsigned slot = (unsigned)kw_resp_take_integer(&reader);
-        if (slot >= KW_SLOT_COUNT) kw_locked_note_parked(worker, slot % KW_SLOT_COUNT);
-        others += slot < KW_SLOT_COUNT;
-    }
-    return others;
-}
-
-/*
- * If there are many slots, the sample starts at a different one each time. Parked slots can have other holders too, but
- * must not crowd out the rest, so half of the samples skip them.
- */
-static void on_slots(struct kw_internal_call *own, char *text, size_t len) {
-    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
-    struct kw_resp_reader reader = kw_resp_reader_over(text ? text : "", len);
-    size_t count = kw_resp_take_array(&reader), others = note_parked_slots(sweep->engine->worker, reader, count);
-    if (others > 0 && sweep->engine->sweeps % 2) count = others;
-    size_t first = count > MAX_SAMPLED_SLOTS ? sweep->engine->sweep_us % (count - MAX_SAMPLED_SLOTS + 1) : 0;
-    for (size_t i = 0; i < count && sweep->slot_count < MAX_SAMPLED_SLOTS; i++) {
-        uint16_t slot = (uint16_t)((unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT);
-        if (i >= first) sweep->slots[sweep->slot_count++] = slot;
-    }
-    kw_free(text);
-    if (sweep->slot_count == 0 || !kw_mailbox_call(&sweep->engine->worker->mailbox, sample_locks, sweep))
-        kw_free(sweep);
-}
-
-/* Such a node would reply -BUSY, which 'script-kill-after' would mistake for progress. */
-static bool runs_long_script(const struct kw_node *node) {
-    for (const struct kw_link *link = node->all; link; link = link->next) {
-        if (link->held) return true;
-    }
-    return false;
-}
-
-static void sweep_node(struct kw_txn_engine *engine, struct kw_node *node) {
-    struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
-    bool is_stalled = link && link->head && kw_link_stalled_us(link, kw_worker_now_us(engine->worker)) > SWEEP_US;
-    if (!link || is_stalled || !kw_key_locks_enforced(&link->locks)) return;
-    struct sweep *sweep = kw_malloc(sizeof(*sweep));
-    *sweep = (struct sweep){.call = {.on_reply = on_slots}, .engine = engine};
-    if (kw_link_call_command(link, &sweep->call, "KW.SLOTS 300")) kw_free(sweep);
-}
-
-/* Locks can outlive the setting that allowed them, so this continues at a low rate when locking is off. */
-static void sweep_nodes(struct kw_txn_engine *engine) {
-    struct kw_worker *worker = engine->worker;
-    uint64_t now_us = kw_worker_now_us(worker);
-    if (now_us - engine->sweep_us < (worker->server->may_lock ? SWEEP_US : IDLE_SWEEP_US)) return;
-    engine->sweep_us = now_us;
-    engine->sweeps++;
-    for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        if (node->serves_slots && !node->failed && !runs_long_script(node)) sweep_node(engine, node);
-    }
-}
-
 /* ---- Event loop */
 
-static void wake_due_runs(struct kw_txn_engine *engine) {
-    uint64_t now_us = kw_worker_now_us(engine->worker), next_us = UINT64_MAX;
-    engine->timer_fired = false;
-    engine->timer_us = UINT64_MAX;
-    engine->waits_due = true;
-    for (struct kw_txn_run *run = engine->runs; run; run = run->next) {
+static void wake_due_runs(struct kw_txn_scheduler *scheduler) {
+    uint64_t now_us = kw_worker_now_us(scheduler->worker), next_us = UINT64_MAX;
+    scheduler->timer_fired = false;
+    scheduler->timer_us = UINT64_MAX;
+    scheduler->waits_due = true;
+    for (struct kw_txn_run *run = scheduler->runs; run; run = run->next) {
         uint64_t wake_us = run->predecessors ? UINT64_MAX : kw_txn_wake_us(run->txn);
         if (wake_us <= now_us) {
             kw_txn_run_wake(run);
@@ -532,27 +402,27 @@ static void wake_due_runs(struct kw_txn_engine *engine) {
             next_us = wake_us;
         }
     }
-    arm_timer(engine, next_us);
+    arm_timer(scheduler, next_us);
 }
 
-bool kw_txn_engine_has_work(const struct kw_worker *worker) {
-    const struct kw_txn_engine *engine = worker->txn;
-    return engine &&
-           (engine->completed || engine->due || engine->replications || engine->timer_fired || engine->waits_due);
+bool kw_txn_scheduler_has_work(const struct kw_worker *worker) {
+    const struct kw_txn_scheduler *scheduler = worker->txn;
+    return scheduler && (scheduler->completed || scheduler->due || scheduler->replications || scheduler->timer_fired ||
+                         scheduler->waits_due);
 }
 
-void kw_txn_engine_process(struct kw_worker *worker) {
-    struct kw_txn_engine *engine = worker->txn;
-    if (!kw_txn_engine_has_work(worker)) return;
-    kw_txn_transfers_collect(engine);
-    if (engine->timer_fired) wake_due_runs(engine);
-    if (engine->waits_due) arm_timer(engine, kw_txn_waits_drive(engine));
-    while (engine->due) {
-        struct kw_txn_run *run = engine->due;
-        engine->due = run->next_due;
+void kw_txn_scheduler_process(struct kw_worker *worker) {
+    struct kw_txn_scheduler *scheduler = worker->txn;
+    if (!kw_txn_scheduler_has_work(worker)) return;
+    kw_txn_transfers_collect(scheduler);
+    if (scheduler->timer_fired) wake_due_runs(scheduler);
+    if (scheduler->waits_due) arm_timer(scheduler, kw_txn_waits_drive(scheduler));
+    while (scheduler->due) {
+        struct kw_txn_run *run = scheduler->due;
+        scheduler->due = run->next_due;
         drive(run);
     }
-    kw_txn_replication_flush(engine);
+    kw_txn_replication_flush(scheduler);
 }
 
 /* Applies SCRIPT KILL and 'script-kill-after', and publishes the state of long scripts for the next SCRIPT KILL. */
@@ -574,7 +444,7 @@ static void check_long_scripts(struct kw_worker *worker) {
     atomic_store(&worker->scripts.long_running, states);
 }
 
-enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server) {
+enum kw_txn_script_state kw_txn_scheduler_kill_scripts(struct kw_server *server) {
     unsigned states = 0;
     for (unsigned i = 0; i < server->worker_count; i++) {
         unsigned worker_states = atomic_load(&server->workers[i].scripts.long_running);
@@ -586,11 +456,11 @@ enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server) {
     return states ? KW_TXN_SCRIPT_HAS_WRITTEN : KW_TXN_NO_SCRIPT;
 }
 
-bool kw_txn_engine_is_busy(const struct kw_worker *worker) {
+bool kw_txn_scheduler_is_busy(const struct kw_worker *worker) {
     return worker->txn && worker->txn->runs;
 }
 
-void kw_txn_engine_abandon(struct kw_worker *worker) {
+void kw_txn_scheduler_abandon(struct kw_worker *worker) {
     if (!worker->txn || !worker->txn->runs) return;
     for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
         leave_queue(run);
@@ -601,27 +471,27 @@ void kw_txn_engine_abandon(struct kw_worker *worker) {
     kw_worker_wake(worker);
 }
 
-void kw_txn_engine_tick(struct kw_worker *worker) {
+void kw_txn_scheduler_tick(struct kw_worker *worker) {
     bool sweeps = worker->index == 0 && worker->server->meta_sync && !worker->draining && !worker->stopping;
-    if (sweeps) sweep_nodes(kw_txn_engine_of(worker));
+    if (sweeps) kw_txn_recovery_sweep(kw_txn_scheduler_of(worker));
     if (!worker->txn) return;
     for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
         if (run->start_us && kw_worker_now_us(worker) - run->start_us > QUEUE_STALL_US) leave_queue(run);
     }
     check_long_scripts(worker);
     kw_txn_waits_tick(worker->txn);
-    if (kw_txn_engine_has_work(worker)) kw_worker_wake(worker);
+    if (kw_txn_scheduler_has_work(worker)) kw_worker_wake(worker);
 }
 
-void kw_txn_engine_stop(struct kw_worker *worker) {
+void kw_txn_scheduler_stop(struct kw_worker *worker) {
     if (worker->txn) uv_close((uv_handle_t *)&worker->txn->timer, NULL);
 }
 
-void kw_txn_engine_deinit(struct kw_worker *worker) {
-    struct kw_txn_engine *engine = worker->txn;
-    if (!engine) return;
-    KW_ASSERT(!engine->runs); /* they count as asynchronous requests, which the worker waits for */
-    kw_txn_waits_deinit(engine);
-    kw_free(engine);
+void kw_txn_scheduler_deinit(struct kw_worker *worker) {
+    struct kw_txn_scheduler *scheduler = worker->txn;
+    if (!scheduler) return;
+    KW_ASSERT(!scheduler->runs); /* they count as asynchronous requests, which the worker waits for */
+    kw_txn_waits_deinit(scheduler);
+    kw_free(scheduler);
     worker->txn = NULL;
 }

@@ -30,38 +30,38 @@ struct kw_txn_job {
 };
 
 /* Starts the transaction at the end of this loop iteration. The program and the watches are moved out of `job`. */
-void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job);
+void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job);
 
 /* Returns true if this proxy may take locks now. */
-bool kw_txn_engine_can_lock(struct kw_worker *worker);
+bool kw_txn_scheduler_can_lock(struct kw_worker *worker);
 
 /*
  * Writes a transaction name that is unique across proxies. `replicas` is the durability that the transaction's key
  * families require, or 0. The name carries the durability to any proxy that recovers the transaction.
  */
-void kw_txn_engine_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]);
+void kw_txn_scheduler_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]);
 
 /* Handles this iteration's replies and sends the next steps. Call before flushing links, if worker->txn is set. */
-void kw_txn_engine_process(struct kw_worker *worker);
-bool kw_txn_engine_has_work(const struct kw_worker *worker);
+void kw_txn_scheduler_process(struct kw_worker *worker);
+bool kw_txn_scheduler_has_work(const struct kw_worker *worker);
 
 /* Call about ten times per second. */
-void kw_txn_engine_tick(struct kw_worker *worker);
+void kw_txn_scheduler_tick(struct kw_worker *worker);
 
 /*
  * Implements SCRIPT KILL for cross-slot scripts on all workers that have run for at least a second. Returns
  * KW_TXN_SCRIPT_KILLABLE if one of them will be stopped. Thread-safe.
  */
-enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server);
+enum kw_txn_script_state kw_txn_scheduler_kill_scripts(struct kw_server *server);
 
 /* Leaves all transactions to recovery and closes the backend connections. Call when shutdown times out. */
-void kw_txn_engine_abandon(struct kw_worker *worker);
+void kw_txn_scheduler_abandon(struct kw_worker *worker);
 
-/* Closes the timer when the worker stops. Call kw_txn_engine_deinit() after its loop has exited. */
-void kw_txn_engine_stop(struct kw_worker *worker);
-void kw_txn_engine_deinit(struct kw_worker *worker);
+/* Closes the timer when the worker stops. Call kw_txn_scheduler_deinit() after its loop has exited. */
+void kw_txn_scheduler_stop(struct kw_worker *worker);
+void kw_txn_scheduler_deinit(struct kw_worker *worker);
 
 /* Returns true while a transaction runs, even one that has replied. The worker must not exit until then. */
-bool kw_txn_engine_is_busy(const struct kw_worker *worker);
+bool kw_txn_scheduler_is_busy(const struct kw_worker *worker);
 
 #endif

@@ -9,7 +9,7 @@
 #include "base/resp/value_reader.h"
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/engine_internal.h"
+#include "proxy/txn/scheduler_internal.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link.h"
 
@@ -41,7 +41,7 @@ static struct kw_tracked_key *find_key(const struct kw_tracked_keys *keys, const
 
 static void schedule_query(struct kw_tracked_key *key) {
     key->due_us = 0;
-    key->keys->engine->waits_due = true;
+    key->keys->scheduler->waits_due = true;
 }
 
 static void schedule_all(const struct kw_tracker *tracker) {
@@ -80,7 +80,7 @@ static void on_lost(struct kw_link *link) {
 static struct kw_tracker *tracker_of(const struct kw_tracked_key *key) {
     static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost, .is_shared = true};
     struct kw_tracked_keys *keys = key->keys;
-    struct kw_node *node = kw_worker_owner(keys->engine->worker, key->slot);
+    struct kw_node *node = kw_worker_owner(keys->scheduler->worker, key->slot);
     if (!node || node->failed) return NULL;
     struct kw_tracker *tracker = LIST_FIRST(&keys->trackers);
     while (tracker && tracker->link->node != node) tracker = LIST_NEXT(tracker, entry);
@@ -106,11 +106,11 @@ struct kw_link *kw_tracked_keys_link(const struct kw_tracked_keys *keys, uint64_
 /* ---- Queries */
 
 static void record_failure(struct kw_tracked_key *key) {
-    uint64_t now_us = kw_worker_now_us(key->keys->engine->worker);
+    uint64_t now_us = kw_worker_now_us(key->keys->scheduler->worker);
     if (!key->failed_us) key->failed_us = now_us;
     key->answered = 0;
     key->due_us = now_us + kw_key_locks_backoff_us(key->failures++);
-    key->keys->engine->waits_due = true;
+    key->keys->scheduler->waits_due = true;
 }
 
 static enum kw_tracked_type parse_type(const char *text, size_t len) {
@@ -122,13 +122,13 @@ static enum kw_tracked_type parse_type(const char *text, size_t len) {
 static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct query *query = KW_CONTAINER_OF(own, struct query, call);
     struct kw_tracked_key *key = query->key;
-    struct kw_txn_engine *engine = key->keys->engine;
-    struct kw_node *node = kw_worker_owner(engine->worker, key->slot);
+    struct kw_txn_scheduler *scheduler = key->keys->scheduler;
+    struct kw_node *node = kw_worker_owner(scheduler->worker, key->slot);
     KW_ASSERT(key->queries > 0);
     key->queries--;
     if (!text || text[0] != '+') {
         if (text && node && kw_reply_is_lock_rejection(text, len))
-            node->rejection_rtt_us = kw_worker_now_us(engine->worker) - query->sent_us;
+            node->rejection_rtt_us = kw_worker_now_us(scheduler->worker) - query->sent_us;
         if (text && node) (void)kw_node_outage_record(node, text, len);
         record_failure(key);
     } else if (query->number > key->answered) { /* the slot's previous owner may reply last */
@@ -137,7 +137,7 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
         enum kw_tracked_type type = parse_type(text, len);
         if (type != key->type) key->length = type != KW_TRACKED_NONE;
         key->type = type;
-        engine->waits_due = true;
+        scheduler->waits_due = true;
     }
     kw_free(text);
     kw_free(query);
@@ -159,7 +159,7 @@ static bool send_query(struct kw_tracked_key *key, uint64_t now_us) {
 }
 
 uint64_t kw_tracked_keys_query(struct kw_tracked_keys *keys) {
-    uint64_t now_us = kw_worker_now_us(keys->engine->worker), due_us = UINT64_MAX;
+    uint64_t now_us = kw_worker_now_us(keys->scheduler->worker), due_us = UINT64_MAX;
     for (struct kw_tracked_key *key = LIST_FIRST(&keys->all); key; key = LIST_NEXT(key, entry)) {
         key->claimed = 0;
         if (key->users == 0) continue;
@@ -206,11 +206,11 @@ static void free_key(struct kw_tracked_key *key) {
 /* A node reports nothing when it loses the slot of a key that does not exist. */
 static bool has_moved(const struct kw_tracked_key *key) {
     const struct kw_link *link = kw_tracked_keys_link(key->keys, key->tracker_id);
-    return link && link->node != kw_worker_owner(key->keys->engine->worker, key->slot);
+    return link && link->node != kw_worker_owner(key->keys->scheduler->worker, key->slot);
 }
 
 void kw_tracked_keys_tick(struct kw_tracked_keys *keys) {
-    uint64_t now_us = kw_worker_now_us(keys->engine->worker);
+    uint64_t now_us = kw_worker_now_us(keys->scheduler->worker);
     struct kw_tracked_key *next;
     for (struct kw_tracked_key *key = LIST_FIRST(&keys->all); key; key = next) {
         next = LIST_NEXT(key, entry);

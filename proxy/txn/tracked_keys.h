@@ -16,7 +16,7 @@
 #include "base/table.h"
 
 struct kw_link;
-struct kw_txn_engine;
+struct kw_txn_scheduler;
 
 enum kw_tracked_type { KW_TRACKED_NONE, KW_TRACKED_LIST, KW_TRACKED_ZSET, KW_TRACKED_OTHER };
 
@@ -43,7 +43,7 @@ struct kw_tracked_key {
 };
 
 struct kw_tracked_keys {
-    struct kw_txn_engine *engine; /* each reply and each change sets its `waits_due` */
+    struct kw_txn_scheduler *scheduler; /* each reply and each change sets its `waits_due` */
     struct kw_table index;
     LIST_HEAD(, kw_tracked_key) all;  /* owned */
     LIST_HEAD(, kw_tracker) trackers; /* owned */

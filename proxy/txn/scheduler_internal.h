@@ -1,6 +1,6 @@
-/* Private state of the transaction engine, shared by the files in this directory. */
-#ifndef KW_PROXY_TXN_ENGINE_INTERNAL_H
-#define KW_PROXY_TXN_ENGINE_INTERNAL_H
+/* Private state of the transaction scheduler, shared by the files in this directory. */
+#ifndef KW_PROXY_TXN_SCHEDULER_INTERNAL_H
+#define KW_PROXY_TXN_SCHEDULER_INTERNAL_H
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -17,7 +17,7 @@ enum { KW_TXN_QUEUE_BUCKETS = 16384 };
 struct kw_txn_run {
     struct kw_txn_run *prev, *next;
     struct kw_txn_run *next_due;
-    struct kw_txn_engine *engine;
+    struct kw_txn_scheduler *scheduler;
     struct kw_txn *txn;        /* owned */
     struct kw_request *client; /* NULL after the reply, and for a recovery */
     void (*on_reply)(void *ctx, struct kw_str *reply);
@@ -26,7 +26,7 @@ struct kw_txn_run {
     unsigned read_attempt;                              /* the attempt that created `read_watches` */
     unsigned replicas;                                  /* required acks, apart from the in-sync set */
     uint64_t start_us;
-    bool due;             /* queued in engine->due */
+    bool due;             /* queued in scheduler->due */
     bool used_watch_link; /* a step has run commands on the link with the client's watches, which tracks no reads */
 
     /* For the slow log. */
@@ -61,7 +61,7 @@ struct kw_txn_transfer {
     bool loads_script; /* this is a retry after NOSCRIPT */
 };
 
-struct kw_txn_engine {
+struct kw_txn_scheduler {
     struct kw_worker *worker;
     struct kw_txn_run *runs;
     struct kw_txn_run *due, *last_due; /* in the order in which they became due, so that pops keep their order */
@@ -77,7 +77,7 @@ struct kw_txn_engine {
     uint64_t sweep_us;          /* when recovery last queried the nodes */
     unsigned sweeps;            /* how often it has */
 
-    /* key_sampling.c */
+    /* slot_affinity.c */
     struct kw_txn_partner {
         uint16_t anchor;
         bool has_queue; /* a key of one that the leader may learn */
@@ -88,13 +88,13 @@ struct kw_txn_engine {
     uint64_t round_us, distributed_us;
 };
 
-/* Returns the worker's engine, and creates it on first use. */
-struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker);
+/* Returns the worker's scheduler, and creates it on first use. */
+struct kw_txn_scheduler *kw_txn_scheduler_of(struct kw_worker *worker);
 
 /* node_calls.c: sends a call. kw_txn_transfers_collect() reports the outcome. A failure to send is reported at once. */
 void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call);
 /* Reports all outcomes to their coordinators. */
-void kw_txn_transfers_collect(struct kw_txn_engine *engine);
+void kw_txn_transfers_collect(struct kw_txn_scheduler *scheduler);
 /* Queues the transfer's outcome for kw_txn_transfers_collect(). */
 void kw_txn_transfer_complete(struct kw_txn_transfer *transfer);
 /* Records the time of a step that was sent at `sent_us` and has just replied. */
@@ -107,14 +107,21 @@ unsigned kw_txn_awaited_replicas(const struct kw_node *node);
 /* Completes a step that was just queued on the link once those replicas have its writes, or as lost if in doubt. */
 void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *link);
 /* Sends one WAIT per link, after all the steps that need it. */
-void kw_txn_replication_flush(struct kw_txn_engine *engine);
+void kw_txn_replication_flush(struct kw_txn_scheduler *scheduler);
 
+/* Returns the options of a new transaction that needs `replicas` acknowledgments, or more if 'durable' says so. */
+struct kw_txn_options kw_txn_default_options(struct kw_worker *worker, unsigned replicas);
+/* Adds a run, which owns `txn`. It starts when it is woken. */
+struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas);
 /* Schedules the run for the end of this loop iteration. */
 void kw_txn_run_wake(struct kw_txn_run *run);
 struct kw_txn_time kw_txn_now(struct kw_worker *worker);
 
-/* key_sampling.c: records which keys and slots a finished transaction has used together. */
-void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,
+/* recovery.c: looks for the locks of dead coordinators, if that is due. */
+void kw_txn_recovery_sweep(struct kw_txn_scheduler *scheduler);
+
+/* slot_affinity.c: records which keys and slots a finished transaction has used together. */
+void kw_txn_affinity_record(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program,
                             const struct kw_txn_summary *summary, uint64_t elapsed_us);
 
 #endif

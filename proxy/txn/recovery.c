@@ -1,0 +1,131 @@
+/*
+ * Recovery after a proxy dies in a transaction. One worker on each proxy queries the module on every primary for slots
+ * with long-held locks, samples those locks, and starts a recovery (kw_txn_recover) for each overdue holder. A node
+ * that cannot be queried is skipped until the next sweep.
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cluster/failover/witness.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/durable.h"
+#include "proxy/request/lock_retry.h"
+#include "proxy/txn/scheduler_internal.h"
+#include "proxy/upstream/upstream.h"
+
+enum { SWEEP_US = 200 * 1000, IDLE_SWEEP_US = 5 * 1000 * 1000, MAX_SAMPLED_SLOTS = 64 };
+
+struct sweep {
+    struct kw_internal_call call;
+    struct kw_txn_scheduler *scheduler;
+    uint16_t slots[MAX_SAMPLED_SLOTS];
+    size_t slot_count;
+};
+
+/* Returns the durability in the name that is part of a transaction's ID. */
+static unsigned replicas_of_id(const struct kw_arg *id) {
+    const char *slash = memchr(id->data, '/', id->len);
+    size_t replicas = slash ? kw_digits(slash + 1, id->data + id->len) : 0;
+    return replicas <= KW_DURABLE_MAX ? (unsigned)replicas : 0;
+}
+
+/* Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. */
+static void recover(struct kw_txn_scheduler *scheduler, const struct kw_arg *id, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
+    for (const struct kw_txn_run *run = scheduler->runs; run; run = run->next) {
+        if (kw_arg_is(id, kw_txn_id(run->txn))) return;
+    }
+    unsigned replicas = replicas_of_id(id);
+    /* A proxy that has no durable writes of its own would never send a durable step. */
+    if (scheduler->worker->server->may_lock_known && !kw_durable_is_recorded(scheduler->worker, replicas)) replicas = 0;
+    struct kw_txn_options options = kw_txn_default_options(scheduler->worker, replicas);
+    struct kw_txn_time time = kw_txn_now(scheduler->worker);
+    struct kw_txn *txn = kw_txn_recover(id, slot, &options, &time);
+    if (txn) kw_txn_run_wake(kw_txn_run_new(scheduler, txn, replicas));
+}
+
+static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
+    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
+    struct kw_resp_reader reply = kw_resp_reader_over(text ? text : "", len);
+    struct kw_arg fields = kw_resp_take_string(&reply);
+    struct kw_resp_reader reader = kw_resp_reader_over(fields.data, fields.len);
+    (void)kw_resp_take_string(&reader);
+    while (kw_resp_peek(&reader) && !sweep->scheduler->worker->draining) {
+        struct kw_arg id = kw_resp_take_string(&reader);
+        unsigned slot = (unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT;
+        if (!reader.failed) recover(sweep->scheduler, &id, slot);
+    }
+    kw_free(text);
+    kw_free(sweep);
+}
+
+static void sample_locks(struct kw_worker *worker, void *ctx) {
+    struct sweep *sweep = ctx;
+    KW_ASSERT(sweep->slot_count > 0);
+    struct kw_node *node = kw_worker_owner(worker, sweep->slots[0]);
+    struct kw_link *link = node && !node->failed && !worker->draining ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    struct kw_txn_call call = {0};
+    sweep->call.on_reply = on_holders;
+    kw_txn_sample_call(&call, sweep->slots, sweep->slot_count);
+    if (!link || !kw_txn_send_step(link, &call, &sweep->call)) kw_free(sweep);
+    kw_str_deinit(&call.request);
+}
+
+/* Reports the parked slots in the reply to KW.SLOTS, and returns the number of the others, which come first. */
+static size_t note_parked_slots(struct kw_worker *worker, struct kw_resp_reader reader, size_t count) {
+    size_t others = 0;
+    for (size_t i = 0; i < count; i++) {
+        unsigned slot = (unsigned)kw_resp_take_integer(&reader);
+        if (slot >= KW_SLOT_COUNT) kw_locked_note_parked(worker, slot % KW_SLOT_COUNT);
+        others += slot < KW_SLOT_COUNT;
+    }
+    return others;
+}
+
+/*
+ * If there are many slots, the sample starts at a different one each time. Parked slots can have other holders too, but
+ * must not crowd out the rest, so half of the samples skip them.
+ */
+static void on_slots(struct kw_internal_call *own, char *text, size_t len) {
+    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
+    struct kw_resp_reader reader = kw_resp_reader_over(text ? text : "", len);
+    size_t count = kw_resp_take_array(&reader), others = note_parked_slots(sweep->scheduler->worker, reader, count);
+    if (others > 0 && sweep->scheduler->sweeps % 2) count = others;
+    size_t first = count > MAX_SAMPLED_SLOTS ? sweep->scheduler->sweep_us % (count - MAX_SAMPLED_SLOTS + 1) : 0;
+    for (size_t i = 0; i < count && sweep->slot_count < MAX_SAMPLED_SLOTS; i++) {
+        uint16_t slot = (uint16_t)((unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT);
+        if (i >= first) sweep->slots[sweep->slot_count++] = slot;
+    }
+    kw_free(text);
+    if (sweep->slot_count == 0 || !kw_mailbox_call(&sweep->scheduler->worker->mailbox, sample_locks, sweep))
+        kw_free(sweep);
+}
+
+/* Such a node would reply -BUSY, which 'script-kill-after' would mistake for progress. */
+static bool runs_long_script(const struct kw_node *node) {
+    for (const struct kw_link *link = node->all; link; link = link->next) {
+        if (link->held) return true;
+    }
+    return false;
+}
+
+static void sweep_node(struct kw_txn_scheduler *scheduler, struct kw_node *node) {
+    struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
+    bool is_stalled = link && link->head && kw_link_stalled_us(link, kw_worker_now_us(scheduler->worker)) > SWEEP_US;
+    if (!link || is_stalled || !kw_key_locks_enforced(&link->locks)) return;
+    struct sweep *sweep = kw_malloc(sizeof(*sweep));
+    *sweep = (struct sweep){.call = {.on_reply = on_slots}, .scheduler = scheduler};
+    if (kw_link_call_command(link, &sweep->call, "KW.SLOTS 300")) kw_free(sweep);
+}
+
+/* Locks can outlive the setting that allowed them, so this continues at a low rate when locking is off. */
+void kw_txn_recovery_sweep(struct kw_txn_scheduler *scheduler) {
+    struct kw_worker *worker = scheduler->worker;
+    uint64_t now_us = kw_worker_now_us(worker);
+    if (now_us - scheduler->sweep_us < (worker->server->may_lock ? SWEEP_US : IDLE_SWEEP_US)) return;
+    scheduler->sweep_us = now_us;
+    scheduler->sweeps++;
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        if (node->serves_slots && !node->failed && !runs_long_script(node)) sweep_node(scheduler, node);
+    }
+}
