@@ -25,7 +25,7 @@
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 
-enum { MESSAGE_LISTENERS = 193, TAG_LENGTH = 4 };
+enum { MESSAGE_LISTENERS = 193 };
 enum {
     HOLD_MS = 2000,     /* the new owner waits this long for the workers */
     CLOSED_MS = 1500,   /* the old owner keeps rejecting, until all proxies have the new slot map */
@@ -207,8 +207,8 @@ static weight *find_weight(uint64_t client_id, const topic *t) {
  * proxy/pubsub/channel_routing.c. */
 static bool carries_pattern(const topic *t, kw_text *pattern) {
     *pattern = kw_text_of(t->name);
-    if (t->kind != SHARD || !kw_text_skip(pattern, "keyway:{") || pattern->length < TAG_LENGTH) return false;
-    *pattern = kw_text_from(*pattern, TAG_LENGTH);
+    if (t->kind != SHARD || !kw_text_skip(pattern, "keyway:{") || pattern->length < KW_SLOT_TAG_LEN) return false;
+    *pattern = kw_text_from(*pattern, KW_SLOT_TAG_LEN);
     return kw_text_skip(pattern, "}p:");
 }
 

@@ -1,36 +1,17 @@
-/* The hash slot function is that of the Redis Cluster specification. */
+/* Hash slots and their tags are those of cluster/slot.c. */
 #include "module/lib/slots.h"
 
 #include <string.h>
 
 int kw_text_slot(kw_text key) {
-    const char *open = memchr(key.bytes, '{', key.length);
-    const char *close = open ? memchr(open, '}', key.length - (size_t)(open - key.bytes)) : NULL;
-    if (close && close > open + 1) key = (kw_text){open + 1, (size_t)(close - open - 1)};
-
-    /* CRC-16/XMODEM, a byte at a time. The shifts are the terms of its polynomial, x^16 + x^12 + x^5 + 1. */
-    unsigned crc = 0;
-    for (size_t i = 0; i < key.length; i++) {
-        unsigned top = (crc >> 8) ^ (uint8_t)key.bytes[i];
-        top ^= top >> 4;
-        crc = ((crc << 8) ^ (top << 12) ^ (top << 5) ^ top) & 0xffff;
-    }
-    return (int)(crc % KW_SLOTS);
+    return (int)kw_slot_of_key(key.bytes, key.length);
 }
 
-/* The tags are those of kw_slot_tag() in cluster/slot.c. */
 kw_text kw_slot_key(kw_arena *arena, int slot, const char *kind, kw_text id) {
-    enum { TAG_LENGTH = 4 };
-    static char tags[KW_SLOTS][TAG_LENGTH];
-    for (unsigned number = tags[slot][0] ? KW_SLOTS : 0; number < KW_SLOTS; number++) {
-        char tag[TAG_LENGTH];
-        for (unsigned i = 0; i < TAG_LENGTH; i++) tag[i] = (char)('@' | (number >> (12 - 4 * i) & 0xf));
-        memcpy(tags[kw_text_slot((kw_text){tag, TAG_LENGTH})], tag, TAG_LENGTH);
-    }
     size_t fixed = sizeof "keyway:{@@@@}" - 1, kind_length = strlen(kind);
     char *name = kw_arena_alloc(arena, fixed + kind_length + id.length);
     memcpy(name, "keyway:{@@@@}", fixed); /* NOLINT(bugprone-not-null-terminated-result) */
-    memcpy(name + strlen("keyway:{"), tags[slot], TAG_LENGTH);
+    memcpy(name + strlen("keyway:{"), kw_slot_tag((unsigned)slot), KW_SLOT_TAG_LEN);
     memcpy(mempcpy(name + fixed, kind, kind_length), id.bytes, id.length);
     return (kw_text){name, fixed + kind_length + id.length};
 }

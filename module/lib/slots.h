@@ -2,9 +2,10 @@
 #ifndef KW_MODULE_LIB_SLOTS_H
 #define KW_MODULE_LIB_SLOTS_H
 
+#include "cluster/slot.h"
 #include "module/lib/arena.h"
 
-enum { KW_SLOTS = 16384, KW_NO_SLOT = -1 };
+enum { KW_SLOTS = KW_SLOT_COUNT, KW_NO_SLOT = -1 };
 
 /* Returns the hash slot of a key. */
 int kw_text_slot(kw_text key);

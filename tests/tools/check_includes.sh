@@ -11,6 +11,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 layers='
 base
 base/resp
+cluster/slot
 
 module/server/api
 module/lib
