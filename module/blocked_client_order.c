@@ -69,9 +69,7 @@ static uint64_t last_version;
 static bool is_popping; /* the step's current command is LMPOP or ZMPOP */
 
 static size_t hash_of(kw_text key) {
-    size_t hash = 0;
-    for (size_t i = 0; i < key.length; i++) hash = (hash * 31 + (unsigned char)key.bytes[i]) % BUCKETS;
-    return hash;
+    return kw_text_hash(key) % BUCKETS;
 }
 
 static queue *find_queue(kw_text key) {

@@ -449,9 +449,7 @@ static key_size inspect(rm_context *context, kw_text name, long long limit_us) {
     rm.CloseKey(key);
     if (size.cost_us) {
         long long samples = size.cost_us > limit_us ? 1 : SAMPLES_MAX;
-        rm_reply *reply = rm.Call(context, "MEMORY", "cscl", "USAGE", string, "SAMPLES", samples);
-        if (reply && rm.CallReplyType(reply) == RM_REPLY_INTEGER) size.bytes = rm.CallReplyInteger(reply);
-        if (reply) rm.FreeCallReply(reply);
+        size.bytes = kw_call_integer(rm.Call(context, "MEMORY", "cscl", "USAGE", string, "SAMPLES", samples), 0);
         size.cost_us += size.bytes / BYTES_PER_US;
     }
     rm.FreeString(NULL, string);

@@ -298,9 +298,7 @@ static long long carry(rm_context *context, kw_text carrier, kw_text payload) {
     kw_is_calling = true;
     rm_reply *reply = rm.Call(context, "SPUBLISH", "bb", carrier.bytes, carrier.length, payload.bytes, payload.length);
     kw_is_calling = false;
-    if (!reply) return -1;
-    long long count = rm.CallReplyType(reply) == RM_REPLY_INTEGER ? rm.CallReplyInteger(reply) : -1;
-    rm.FreeCallReply(reply);
+    long long count = kw_call_integer(reply, -1);
     return count > 0 ? count + correction(SHARD, carrier) : count;
 }
 

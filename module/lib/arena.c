@@ -42,6 +42,10 @@ kw_text kw_arena_copy(kw_arena *arena, kw_text text) {
     return (kw_text){copy, text.length};
 }
 
+kw_text *kw_arena_copy_list(kw_arena *arena, kw_list list) {
+    return memcpy(kw_arena_alloc(arena, list.count * sizeof(kw_text)), list.items, list.count * sizeof(kw_text));
+}
+
 void kw_arena_release(kw_arena *arena, const void *allocation, size_t size) {
     if (size <= BLOCK_BYTES) return;
     struct kw_block **link = &arena->blocks;

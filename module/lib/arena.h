@@ -16,6 +16,8 @@ void *kw_arena_alloc(kw_arena *arena, size_t size);
 kw_text kw_arena_copy(kw_arena *arena, kw_text text);
 kw_text kw_arena_integer(kw_arena *arena, long long integer);
 kw_text kw_arena_join(kw_arena *arena, kw_list parts);
+/* Copies the array, but not the bytes of its items. */
+kw_text *kw_arena_copy_list(kw_arena *arena, kw_list list);
 /* Frees an allocation early if it is large enough to have its own block. The cost grows with the arena. */
 void kw_arena_release(kw_arena *arena, const void *allocation, size_t size);
 void kw_arena_clear(kw_arena *arena);

@@ -30,7 +30,7 @@ static inline kw_text kw_text_from(kw_text text, size_t offset) {
 
 /* The next three are inline, so that the compiler can expand their comparisons with literals. */
 static inline bool kw_text_equals(kw_text a, kw_text b) {
-    return a.length == b.length && memcmp(a.bytes, b.bytes, a.length) == 0;
+    return a.length == b.length && (a.length == 0 || memcmp(a.bytes, b.bytes, a.length) == 0);
 }
 
 /* Compares with `word`, ignoring case. */

@@ -5,17 +5,26 @@
 
 bool kw_is_calling;
 
-kw_text kw_call_copy(kw_arena *arena, rm_reply *reply) {
+kw_text kw_call_peek(rm_reply *reply) {
     kw_text text = KW_TEXT("");
     if (reply) text.bytes = rm.CallReplyProto(reply, &text.length);
-    text = kw_arena_copy(arena, text);
+    return text;
+}
+
+kw_text kw_call_copy(kw_arena *arena, rm_reply *reply) {
+    kw_text text = kw_arena_copy(arena, kw_call_peek(reply));
     if (reply) rm.FreeCallReply(reply);
     return text;
 }
 
+long long kw_call_integer(rm_reply *reply, long long otherwise) {
+    long long integer = reply && rm.CallReplyType(reply) == RM_REPLY_INTEGER ? rm.CallReplyInteger(reply) : otherwise;
+    if (reply) rm.FreeCallReply(reply);
+    return integer;
+}
+
 bool kw_call_succeeded(rm_reply *reply, const char *action) {
-    kw_text text = KW_TEXT("");
-    if (reply) text.bytes = rm.CallReplyProto(reply, &text.length);
+    kw_text text = kw_call_peek(reply);
     bool ok = text.length > 0 && !kw_reply_is_error(text);
     kw_text error = kw_reply_is_error(text) ? kw_reply_head(text).text : KW_TEXT("");
     if (!ok && action) rm.Log(kw_context, "warning", "Cannot %s: %.*s", action, (int)error.length, error.bytes);

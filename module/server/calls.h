@@ -7,8 +7,11 @@
 
 extern bool kw_is_calling; /* the current command is the module's own call, which the filter ignores */
 
-/* The next three free the result of rm.Call(), which may be NULL. This one returns the raw reply, or an empty text. */
+/* Returns the raw reply in the result of rm.Call(), or an empty text if that is NULL. */
+kw_text kw_call_peek(rm_reply *reply);
+/* The next four free the result of rm.Call(), which may be NULL. This one returns the raw reply, or an empty text. */
 kw_text kw_call_copy(kw_arena *arena, rm_reply *reply);
+long long kw_call_integer(rm_reply *reply, long long otherwise);
 /* On failure, returns false, and logs "Cannot <action>" unless `action` is NULL. */
 bool kw_call_succeeded(rm_reply *reply, const char *action);
 /* Returns the error of a call whose reply is empty. */

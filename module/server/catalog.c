@@ -7,6 +7,7 @@
 
 #include "module/lib/resp.h"
 #include "module/server/arguments.h"
+#include "module/server/calls.h"
 
 /* A key specification. See https://redis.io/docs/latest/develop/reference/key-specs/. */
 typedef struct {
@@ -115,11 +116,7 @@ void kw_catalog_forget(void) {
 bool kw_catalog_load(void) {
     if (is_current) return catalog.count > 0;
     kw_arena arena = {0};
-    kw_text text = KW_TEXT("");
-    rm_reply *reply = rm.Call(kw_context, "COMMAND", "");
-    if (reply) text.bytes = rm.CallReplyProto(reply, &text.length);
-    add_commands(&arena, text);
-    if (reply) rm.FreeCallReply(reply);
+    add_commands(&arena, kw_call_copy(&arena, rm.Call(kw_context, "COMMAND", "")));
     kw_arena_clear(&arena);
     is_current = true;
     return catalog.count > 0;

@@ -59,10 +59,8 @@ static void read_node(kw_node_table *table, char *fields, bool is_peer) {
 
 bool kw_node_table_read(kw_node_table *table, uint64_t bid, const char *peer) {
     kw_arena arena = {0};
-    kw_text nodes = KW_TEXT("");
     rm_reply *reply = rm.Call(kw_context, "CLUSTER", "c", "NODES");
-    if (reply) nodes.bytes = rm.CallReplyProto(reply, &nodes.length);
-    char *text = (char *)kw_arena_copy(&arena, kw_reply_string(nodes)).bytes, *rest;
+    char *text = (char *)kw_arena_copy(&arena, kw_reply_string(kw_call_peek(reply))).bytes, *rest;
     *table = (kw_node_table){.bid = bid};
     for (char *line = strtok_r(text, "\n", &rest); line; line = strtok_r(NULL, "\n", &rest)) {
         /* Valkey can list a Redis node under a host that contains spaces. */

@@ -59,6 +59,18 @@ kw_text kw_null_reply(const kw_emulation *e, bool is_array) {
     return e->is_resp3 ? TEXT("_\r\n") : is_array ? TEXT("*-1\r\n") : TEXT("$-1\r\n");
 }
 
+kw_text kw_array_reply(kw_emulation *e, kw_list strings) {
+    kw_buffer reply = {.arena = e->arena};
+    kw_buffer_header(&reply, '*', (long long)strings.count);
+    for (size_t i = 0; i < strings.count; i++) {
+        if (strings.items[i].bytes)
+            kw_buffer_bulk(&reply, strings.items[i]);
+        else
+            kw_buffer_text(&reply, kw_null_reply(e, false));
+    }
+    return kw_buffer_contents(&reply);
+}
+
 long long kw_sum(const kw_text *replies, size_t count) {
     uint64_t total = 0;
     for (size_t i = 0; i < count; i++) total += (uint64_t)kw_reply_head(replies[i]).integer;
@@ -89,16 +101,12 @@ static kw_text count_keys(kw_emulation *e) {
 
 static kw_text mget(kw_emulation *e) {
     kw_text *values, error = kw_emulate_each(e, keys_of(e), false, kw_run_on_key, "MGET", &values);
-    kw_buffer reply = {.arena = e->arena};
-    kw_buffer_header(&reply, '*', (long long)e->key_count);
-    for (size_t i = 0; i < e->key_count && !error.length; i++) {
+    if (error.length) return error;
+    for (size_t i = 0; i < e->key_count; i++) {
         kw_list value = kw_reply_strings(e->arena, values[i]);
-        if (value.count)
-            kw_buffer_bulk(&reply, value.items[0]);
-        else
-            kw_buffer_text(&reply, kw_null_reply(e, false));
+        values[i] = value.count ? value.items[0] : (kw_text){0};
     }
-    return error.length ? error : kw_buffer_contents(&reply);
+    return kw_array_reply(e, (kw_list){values, e->key_count});
 }
 
 /* `data` is a list of options. */

@@ -38,6 +38,8 @@ kw_text kw_emulate_each(kw_emulation *e, kw_list keys, bool writes, kw_key_actio
 kw_key_action kw_run_on_key;
 kw_text kw_integer_reply(kw_emulation *e, long long integer);
 kw_text kw_null_reply(const kw_emulation *e, bool is_array);
+/* A string without bytes becomes a null. */
+kw_text kw_array_reply(kw_emulation *e, kw_list strings);
 /* Adds up integer replies. */
 long long kw_sum(const kw_text *replies, size_t count);
 /* Sets the types of the first two keys, and returns like kw_emulate_each(). Either shard can make progress. */

@@ -56,16 +56,11 @@ static bool starts_on(kw_emulation *e, const kw_text *key, bool writes, kw_text 
     return kw_call_start(e->hop, &(kw_call){e->name, {key, 1}, writes, {0}}, reply);
 }
 
-static kw_text *copy_arguments(kw_emulation *e) {
-    return memcpy(kw_arena_alloc(e->arena, e->argv.count * sizeof(kw_text)), e->argv.items,
-                  e->argv.count * sizeof(kw_text));
-}
-
 kw_text kw_check_arguments(kw_emulation *e, kw_text otherwise) {
     kw_text reply;
     if (starts_on(e, e->keys, false, &reply)) {
         workspace w = open_workspace(e, e->keys[0], false);
-        kw_text *argv = copy_arguments(e), key = add_temporary(&w, TEXT(""));
+        kw_text *argv = kw_arena_copy_list(e->arena, e->argv), key = add_temporary(&w, TEXT(""));
         for (size_t i = 0; i < e->key_count; i++) argv[e->positions[i]] = key;
         reply = kw_call_finish(e->hop, close_workspace(&w, run_in(&w, (kw_list){argv, e->argv.count})));
     }
@@ -177,7 +172,7 @@ kw_text kw_emulate_store_range(kw_emulation *e) {
     kw_text payload, reply;
     if (starts_on(e, &e->keys[source], false, &payload)) {
         workspace w = open_workspace(e, e->keys[source], false);
-        kw_text *argv = copy_arguments(e), result = add_temporary(&w, TEXT(""));
+        kw_text *argv = kw_arena_copy_list(e->arena, e->argv), result = add_temporary(&w, TEXT(""));
         argv[e->positions[destination]] = result;
         run_in(&w, (kw_list){argv, e->argv.count});
         payload = kw_call_finish(e->hop, close_workspace(&w, dump(e, result, e->keys[destination])));
@@ -283,7 +278,7 @@ kw_text kw_emulate_on_copies(kw_emulation *e) {
         if (!kw_table_get(&inputs, e->keys[i])) kw_buffer_push(&local, e->keys[i]);
     if (!kw_call_start(e->hop, &(kw_call){e->name, kw_buffer_list(&local), e->writes, {0}}, &reply)) return reply;
     workspace w = open_workspace(e, *anchor, e->writes);
-    kw_text *argv = copy_arguments(e);
+    kw_text *argv = kw_arena_copy_list(e->arena, e->argv);
     for (size_t i = 0; i < e->key_count; i++) {
         const input *in = kw_table_get(&inputs, e->keys[i]);
         if (in) argv[e->positions[i]] = add_temporary(&w, in->payload);
@@ -447,15 +442,6 @@ kw_text kw_emulate_sort(kw_emulation *e) {
         if ((error = look_up(e, patterns.items[i], elements, &column)).length) return error;
         for (size_t row = 0; row < elements.count; row++) values[row * patterns.count + i] = column[row];
     }
-    size_t count = elements.count * patterns.count;
-    if (sort.destination.bytes) return store_list(e, sort.destination, (kw_list){values, count});
-    kw_buffer reply = {.arena = e->arena};
-    kw_buffer_header(&reply, '*', (long long)count);
-    for (size_t i = 0; i < count; i++) {
-        if (values[i].bytes)
-            kw_buffer_bulk(&reply, values[i]);
-        else
-            kw_buffer_text(&reply, kw_null_reply(e, false));
-    }
-    return kw_buffer_contents(&reply);
+    kw_list result = {values, elements.count * patterns.count};
+    return sort.destination.bytes ? store_list(e, sort.destination, result) : kw_array_reply(e, result);
 }

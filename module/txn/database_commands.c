@@ -60,7 +60,7 @@ static kw_text find_shards(kw_emulation *e, kw_list *shards) {
     kw_text reply;
     if (kw_call_start(e->hop, &(kw_call){.name = TEXT("CLUSTER")}, &reply)) {
         kw_list ranges = kw_reply_elements(e->arena, ask_node(e, LIST(TEXT("CLUSTER"), TEXT("SLOTS"))));
-        kw_buffer ids = {.arena = e->arena}, keys = {.arena = e->arena}, array = {.arena = e->arena};
+        kw_buffer ids = {.arena = e->arena}, keys = {.arena = e->arena};
         kw_table seen = {0};
         for (size_t i = 0; i < ranges.count; i++) {
             kw_list range = kw_reply_elements(e->arena, ranges.items[i]);
@@ -82,8 +82,7 @@ static kw_text find_shards(kw_emulation *e, kw_list *shards) {
             const shard_range *largest = kw_table_get(&seen, kw_buffer_list(&ids).items[i]);
             kw_buffer_push(&keys, kw_slot_key(e->arena, largest->middle, "shard", TEXT("")));
         }
-        kw_buffer_strings(&array, kw_buffer_list(&keys));
-        reply = kw_call_finish(e->hop, kw_buffer_contents(&array));
+        reply = kw_call_finish(e->hop, kw_array_reply(e, kw_buffer_list(&keys)));
     }
     *shards = kw_reply_strings(e->arena, reply);
     return shards->count ? TEXT("") : TEXT("-ERR Cannot list the shards, because CLUSTER SLOTS has failed\r\n");
@@ -213,12 +212,6 @@ static kw_text scan_page(kw_emulation *e, kw_text *cursor, kw_list *names) {
     return cursor->length ? TEXT("") : TEXT("-ERR Cannot list the keys, because SCAN has failed\r\n");
 }
 
-static kw_text array_of(kw_emulation *e, kw_list strings) {
-    kw_buffer array = {.arena = e->arena};
-    kw_buffer_strings(&array, strings);
-    return kw_buffer_contents(&array);
-}
-
 /* Returns the distinct strings in the shards' arrays. */
 static kw_list join_names(kw_emulation *e, kw_list parts) {
     kw_buffer all = {.arena = e->arena};
@@ -236,13 +229,13 @@ static kw_list join_names(kw_emulation *e, kw_list parts) {
 
 static kw_text list_keys(kw_emulation *e, kw_text shard, size_t index, const void *data) {
     (void)shard, (void)index, (void)data;
-    return array_of(e, local_keys(e, e->argv.items[e->argv.count - 1]));
+    return kw_array_reply(e, local_keys(e, e->argv.items[e->argv.count - 1]));
 }
 
 kw_text kw_emulate_keys(kw_emulation *e) {
     kw_list parts;
     kw_text error = on_each_slot(e, list_keys, &parts);
-    return error.length ? error : array_of(e, join_names(e, parts));
+    return error.length ? error : kw_array_reply(e, join_names(e, parts));
 }
 
 /* The cursor is the node's, times the number of shards, plus the shard's index. */
@@ -255,8 +248,7 @@ kw_text kw_emulate_scan(kw_emulation *e) {
     if ((reply = find_shards(e, &shards)).length) return reply;
     size_t shard = cursor % shards.count;
     if (!kw_call_start(e->hop, &(kw_call){.name = e->name, .keys = {shards.items + shard, 1}}, &reply)) return reply;
-    kw_text *argv =
-        memcpy(kw_arena_alloc(e->arena, e->argv.count * sizeof *argv), e->argv.items, e->argv.count * sizeof *argv);
+    kw_text *argv = kw_arena_copy_list(e->arena, e->argv);
     argv[1] = kw_arena_integer(e->arena, (long long)(cursor / shards.count));
     for (size_t i = 2; i + 1 < e->argv.count; i += 2)
         if (kw_text_is(argv[i], "match")) pattern = argv[i + 1];
@@ -300,7 +292,7 @@ static kw_text pick_local_key(kw_emulation *e, kw_text shard, size_t index, cons
         if (name.type != '$') break;
         names = visible_names(e, LIST(name.text), TEXT("*"));
     }
-    kw_text reply = array_of(e, names), cursor = TEXT("0");
+    kw_text reply = kw_array_reply(e, names), cursor = TEXT("0");
     /* Nearly all keys belong to other databases. */
     for (bool searches = !names.count; searches;) {
         kw_arena arena = {0};
@@ -308,7 +300,7 @@ static kw_text pick_local_key(kw_emulation *e, kw_text shard, size_t index, cons
         page.arena = &arena;
         kw_text error = scan_page(&page, &cursor, &names);
         names = visible_names(&page, names, TEXT("*"));
-        reply = error.length ? error : array_of(e, (kw_list){names.items, names.count > 0});
+        reply = error.length ? error : kw_array_reply(e, (kw_list){names.items, names.count > 0});
         cursor = kw_arena_copy(e->arena, cursor);
         searches = !error.length && !names.count && !kw_text_is(cursor, "0");
         kw_arena_clear(&arena);

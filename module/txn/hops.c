@@ -484,7 +484,7 @@ static bool open_first(kw_hop *h) {
     kw_step *s = h->step;
     h->obstacle = s->flags.can_lock ? kw_step_enter(s) : NULL;
     h->can_lock = s->flags.can_lock && !h->obstacle;
-    for (size_t i = 0; i < s->keys.count; i++) kw_hop_key(h, s->keys.items[i])->is_declared = true;
+    declare(h, s->keys);
     bool may_run = !h->obstacle || (!s->flags.distributed && strcmp(h->obstacle, "EVICTING") == 0);
     return kw_step_check(s, may_run, h->obstacle) && kw_step_check(s, kw_step_is_local(s, s->home_slot), "MOVED") &&
            kw_step_check_keys(s) && (!s->flags.distributed || kw_step_check_deadline(s, s->home_slot)) &&
@@ -630,7 +630,7 @@ bool kw_hop_start(kw_step *s, kw_text name) {
 
 /* Returns a copy of the list in which one item is replaced. */
 static kw_list replace_item(kw_arena *arena, kw_list list, size_t index, kw_text item) {
-    kw_text *items = memcpy(kw_arena_alloc(arena, list.count * sizeof *items), list.items, list.count * sizeof *items);
+    kw_text *items = kw_arena_copy_list(arena, list);
     items[index] = kw_arena_copy(arena, item);
     return (kw_list){items, list.count};
 }

@@ -119,8 +119,7 @@ void kw_locks_invalidate(void) {
 
 static void verify_hash(int slot) {
     /* If the hash has expired, the lookup raises an event that frees the stored name. */
-    kw_text text = kw_text_of(hashes[slot].name);
-    rm_string *name = kw_string_new(text);
+    rm_string *name = kw_string_new(kw_text_of(hashes[slot].name));
     rm_key *key = open_hash(name);
     if (key) {
         rm_string *field = kw_string_new(KW_TEXT(KW_PARKED_LOCK));

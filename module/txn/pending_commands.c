@@ -10,6 +10,7 @@
 #include "module/lib/assert.h"
 #include "module/lib/slots.h"
 #include "module/server/arguments.h"
+#include "module/server/calls.h"
 #include "module/server/catalog.h"
 #include "module/server/pause.h"
 #include "module/txn/key_locks.h"
@@ -102,10 +103,7 @@ void kw_waiter_set(uint64_t id, rm_string **argv, int argc) {
         c = find_or_add_client(id);
         c->keys = rm.Calloc((size_t)count, sizeof *c->keys);
         c->key_count = count;
-        for (int i = 0; i < count; i++) {
-            kw_text key = kw_text_of(argv[positions[i]]);
-            c->keys[i] = kw_string_new(key);
-        }
+        for (int i = 0; i < count; i++) c->keys[i] = kw_string_new(kw_text_of(argv[positions[i]]));
         kw_text name = kw_text_of(argv[0]);
         c->has_destination = kw_text_is(name, "blmove") || kw_text_is(name, "brpoplpush");
         c->slot = kw_text_slot(kw_text_of(c->keys[0]));
@@ -125,21 +123,12 @@ static bool uses_key(const client *c, kw_text key, bool as_destination) {
     return false;
 }
 
-/* Returns 1 if the client was blocked, 0 if it was not, and -1 on failure. */
-static long long unblock(rm_context *context, uint64_t id) {
-    rm_reply *reply = rm.Call(context, "CLIENT", "clc", "UNBLOCK", (long long)id, "ERROR");
-    if (!reply) return -1;
-    long long result = rm.CallReplyType(reply) == RM_REPLY_INTEGER ? rm.CallReplyInteger(reply) : -1;
-    rm.FreeCallReply(reply);
-    return result;
-}
-
-/* Returns like unblock(), and may free the client. */
+/* Returns 1 if the client was blocked, 0 if it was not, and -1 on failure. May free the client. */
 static long long unblock_waiter(rm_context *context, client *c) {
     /* A client that is not blocked has been served, unless its command has yet to run: KW.BLOCKING arrives ahead of
      * the command, and a pause postpones it. */
     bool may_block_later = !rm.CommandFilterGetClientId || kw_pause_has_postponed();
-    long long unblocked = unblock(context, c->id);
+    long long unblocked = kw_call_integer(rm.Call(context, "CLIENT", "clc", "UNBLOCK", (long long)c->id, "ERROR"), -1);
     if (unblocked > 0 || (unblocked == 0 && !may_block_later)) remove_waiter(c);
     return unblocked;
 }

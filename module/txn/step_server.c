@@ -70,10 +70,9 @@ static void forget_last_reply(void) {
 
 /* Takes the result of rm.Call(). */
 static kw_text keep_reply(kw_arena *arena, rm_reply *reply) {
-    kw_text text = {0};
     forget_last_reply();
     if (!reply) return KW_TEXT("-ERR the server could not run the command\r\n");
-    text.bytes = rm.CallReplyProto(reply, &text.length);
+    kw_text text = kw_call_peek(reply);
     if (!text.length) return kw_call_recover_error(current.context, arena, reply);
     current.last_reply = reply;
     return kw_arena_copy(arena, text);
@@ -258,8 +257,7 @@ static void reply_with_line(const kw_token *token) {
 
 void kw_step_server_reply(kw_text text) {
     rm_context *context = current.context;
-    kw_text last = KW_TEXT("");
-    if (current.last_reply) last.bytes = rm.CallReplyProto(current.last_reply, &last.length);
+    kw_text last = kw_call_peek(current.last_reply);
     if (kw_text_equals(text, last) && rm.ReplyWithCallReply(context, current.last_reply) == RM_OK) return;
     for (kw_token token; kw_text_read_token(&text, &token);) {
         size_t format = token.text.length < sizeof "txt:" - 1 ? 0 : sizeof "txt:" - 1;
