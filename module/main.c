@@ -28,7 +28,6 @@
 #include "module/txn/key_locks.h"
 #include "module/txn/pending_commands.h"
 #include "module/txn/step_commands.h"
-#include "module/txn/step_server.h"
 
 enum { API_VERSION = 1 };
 
@@ -70,7 +69,7 @@ static void on_timer(void) {
 
 /* The node has another role, or other data. */
 static void start_term(void) {
-    kw_step_server_on_new_term();
+    kw_steps_on_new_term();
     kw_families_reset_search();
     kw_families_are_stale = true;
     kw_identity_invalidate();
@@ -170,8 +169,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
     kw_channels_init(context);
     kw_filter_init();
     kw_script_access_init();
-    kw_step_commands_init();
-    kw_step_server_init(&(kw_step_features){kw_families_block, kw_families_update, kw_queues_admit_call});
+    kw_step_commands_init(&(kw_step_features){kw_families_block, kw_families_update, kw_queues_admit_call});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     if (!kw_handover_init(context, &options)) return RM_ERROR;

@@ -1,5 +1,6 @@
 /*
- * The commands that start and resume a step, and the diversion of a script's calls.
+ * Runs the steps (steps.h) on this server: the functions through which they reach it, the commands that start and
+ * resume a step, and the diversion of a script's calls.
  *
  * A filter cannot see replies. It therefore renames each call of a hop's script to KW.CALL, which runs the original
  * command. While a script is busy, other clients' commands pass the filter too. The server rejects them as busy under
@@ -8,15 +9,20 @@
 #include "module/txn/step_commands.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
+#include "module/lib/resp.h"
+#include "module/lib/slots.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
-#include "module/server/catalog.h"
 #include "module/server/script_access.h"
-#include "module/txn/step_server.h"
+#include "module/txn/key_locks.h"
+#include "module/txn/pending_commands.h"
+#include "module/txn/rejection_numbers.h"
+#include "module/txn/reservations.h"
 #include "module/txn/steps.h"
 
 enum { SECRET_BYTES = 12 };
@@ -32,6 +38,312 @@ static struct {
     kw_text reply; /* empty unless it is known in advance */
 } diverted;        /* the command that the next KW.CALL stands for */
 
+/* The running command. */
+static struct {
+    rm_context *context;
+    bool may_replicate;
+    rm_string **strings; /* its arguments, which `argv` has as texts, with the original name */
+    const kw_text *argv;
+    const kw_command_info *info;
+    rm_reply *last_reply; /* owned; the server can pass it on without parsing it */
+} current;
+
+static kw_step_node node;
+static bool (*admit_call)(kw_list *argv);
+
+/* ---- Calls */
+
+static const kw_command_info *describe(kw_list argv) {
+    const kw_command_info *command = argv.items == current.argv ? current.info : kw_catalog_find(argv);
+    return command && !command->is_own ? command : NULL;
+}
+
+/* Returns the arguments as the server's strings. They are `buffer`, an allocation, or those of the running command. */
+static rm_string **to_strings(kw_list argv, rm_string *buffer[KW_INLINE_ARGUMENTS]) {
+    if (argv.items == current.argv) return current.strings;
+    rm_string **strings = argv.count > KW_INLINE_ARGUMENTS ? rm.Calloc(argv.count, sizeof(rm_string *)) : buffer;
+    for (size_t i = 0; i < argv.count; i++) strings[i] = kw_string_new(argv.items[i]);
+    return strings;
+}
+
+static void free_strings(rm_string **strings, size_t count) {
+    if (strings == current.strings) return;
+    for (size_t i = 0; i < count; i++) rm.FreeString(NULL, strings[i]);
+    if (count > KW_INLINE_ARGUMENTS) rm.Free(strings);
+}
+
+static int find_keys(kw_list argv, size_t *positions) {
+    rm_string *buffer[KW_INLINE_ARGUMENTS] = {0}, **strings = to_strings(argv, buffer), *name = strings[0];
+    int count = 0;
+    strings[0] = kw_string_new(argv.items[0]); /* a call's own name is KW.CALL */
+    int *found = kw_catalog_keys(strings, (int)argv.count, &count);
+    rm.FreeString(NULL, strings[0]);
+    strings[0] = name;
+    free_strings(strings, argv.count);
+    int valid = 0;
+    for (int i = 0; found && i < count && (size_t)valid < argv.count; i++)
+        if (found[i] > 0 && (size_t)found[i] < argv.count) positions[valid++] = (size_t)found[i];
+    if (found) rm.Free(found);
+    return count == KW_UNKNOWN_KEYS ? count : valid;
+}
+
+static void forget_last_reply(void) {
+    if (current.last_reply) rm.FreeCallReply(current.last_reply);
+    current.last_reply = NULL;
+}
+
+/* Takes the result of rm.Call(). */
+static kw_text keep_reply(kw_arena *arena, rm_reply *reply) {
+    forget_last_reply();
+    if (!reply) return KW_TEXT("-ERR the server could not run the command\r\n");
+    kw_text text = kw_call_peek(reply);
+    if (!text.length) return kw_call_recover_error(current.context, arena, reply);
+    current.last_reply = reply;
+    return kw_arena_copy(arena, text);
+}
+
+/* Returns the position of a string's new value if it is an integer, and otherwise 0. */
+static size_t find_integer_value(kw_list argv) {
+    kw_text name = argv.items[0];
+    long long integer;
+    size_t at = kw_text_is(name, "set") || kw_text_is(name, "setnx") || kw_text_is(name, "getset") ? 2
+                : kw_text_is(name, "setex") || kw_text_is(name, "psetex")                          ? 3
+                                                                                                   : 0;
+    return at && at < argv.count && kw_text_to_integer(argv.items[at], &integer) ? at : 0;
+}
+
+/*
+ * The server does not compact a value that it shares with the module, so an integer is passed as bytes.
+ *
+ * In the format of rm.Call(), E returns errors, 3 selects RESP3, C applies the caller's ACL, S the rules for scripts, W
+ * rejects writes, and ! replicates.
+ */
+static kw_text call(kw_arena *arena, kw_list argv, unsigned flags) {
+    char format[12] = "E", *at = format + 1;
+    bool may_write = current.may_replicate && !(flags & KW_CALL_READ);
+    if (may_write && flags & KW_CALL_CLIENT && !admit_call(&argv)) return KW_TEXT("*-1\r\n");
+    if (flags & KW_CALL_RESP3) *at++ = '3';
+    if (flags & KW_CALL_CLIENT) at = mempcpy(at, "CS", 2);
+    if (!may_write || !(flags & KW_CALL_LOCAL)) *at++ = may_write ? '!' : 'W';
+    size_t value = may_write ? find_integer_value(argv) : 0;
+    memcpy(at, "vbv", value ? 3 : 1);
+    KW_MODULE_ASSERT(current.context && !kw_is_calling);
+    kw_text name = kw_arena_copy(arena, argv.items[0]);
+    kw_list args = {argv.items + 1, argv.count - 1};
+    rm_string *buffer[KW_INLINE_ARGUMENTS],
+        **strings = argv.items == current.argv ? current.strings + 1 : to_strings(args, buffer);
+    kw_is_calling = true;
+    rm_reply *result = value ? rm.Call(current.context, name.bytes, format, strings, value - 1, argv.items[value].bytes,
+                                       argv.items[value].length, strings + value, args.count - value)
+                             : rm.Call(current.context, name.bytes, format, strings, args.count);
+    kw_text reply = keep_reply(arena, result);
+    kw_is_calling = false;
+    if (argv.items != current.argv) free_strings(strings, args.count);
+    return reply;
+}
+
+/* M applies maxmemory to a write that changes nothing. */
+static kw_text check_memory(kw_arena *arena, int slot) {
+    KW_MODULE_ASSERT(current.context);
+    if (rm.GetUsedMemoryRatio() < KW_EVICTION_THRESHOLD) return KW_TEXT("");
+    kw_text key = kw_slot_key(arena, slot, "tmp:0", KW_TEXT(""));
+    kw_is_calling = true;
+    kw_text reply = keep_reply(arena, rm.Call(current.context, "SET", "EMbcc", key.bytes, key.length, "", "XX"));
+    kw_is_calling = false;
+    return kw_reply_is_error(reply) ? reply : KW_TEXT("");
+}
+
+/* ---- Keys. These functions are several times cheaper than commands, and send no keyspace notifications. */
+
+typedef struct {
+    rm_string *name;
+    rm_key *key;
+    int type;
+} open_key;
+
+/* Only a lookup for writing is not counted as a hit or a miss. */
+static open_key open_named(kw_text name) {
+    KW_MODULE_ASSERT(current.context); /* the filter has none */
+    open_key opened = {.name = kw_string_new(name)};
+    opened.key = rm.OpenKey(current.context, opened.name, RM_OPEN_READ | RM_OPEN_WRITE | RM_OPEN_NO_TOUCH);
+    opened.type = rm.KeyType(opened.key);
+    return opened;
+}
+
+static void close_named(open_key opened) {
+    rm.CloseKey(opened.key);
+    rm.FreeString(NULL, opened.name);
+}
+
+static kw_text get_field(kw_arena *arena, kw_text hash, kw_text field) {
+    open_key opened = open_named(hash);
+    rm_string *name = kw_string_new(field), *value = NULL;
+    if (opened.type == RM_TYPE_HASH) rm.HashGet(opened.key, 0, name, &value, NULL);
+    kw_text copy = value ? kw_arena_copy(arena, kw_text_of(value)) : (kw_text){0};
+    if (value) rm.FreeString(current.context, value);
+    rm.FreeString(NULL, name);
+    close_named(opened);
+    return copy;
+}
+
+static void collect_field(rm_key *hash, rm_string *field, rm_string *value, void *data) {
+    (void)hash;
+    kw_buffer *pairs = data;
+    kw_buffer_push(pairs, kw_arena_copy(pairs->arena, kw_text_of(field)));
+    kw_buffer_push(pairs, kw_arena_copy(pairs->arena, kw_text_of(value)));
+}
+
+static kw_list get_fields(kw_arena *arena, kw_text hash) {
+    open_key opened = open_named(hash);
+    kw_buffer pairs = {.arena = arena};
+    rm_cursor *cursor = rm.ScanCursorCreate();
+    while (opened.type == RM_TYPE_HASH && rm.ScanKey(opened.key, cursor, collect_field, &pairs)) continue;
+    rm.ScanCursorDestroy(cursor);
+    close_named(opened);
+    return kw_buffer_list(&pairs);
+}
+
+/* All pairs either set or delete their fields. */
+static bool set_fields(kw_text hash, kw_list pairs) {
+    open_key opened = open_named(hash);
+    bool deletes = !pairs.items[1].bytes, is_valid = opened.type == RM_TYPE_HASH || opened.type == RM_TYPE_EMPTY;
+    size_t count = is_valid && current.may_replicate ? pairs.count / (deletes ? 2 : 1) : 0;
+    rm_string *buffer[KW_INLINE_ARGUMENTS] = {0},
+              **args = count > KW_INLINE_ARGUMENTS ? rm.Calloc(count, sizeof(rm_string *)) : buffer;
+    for (size_t i = 0; i < count; i++) args[i] = kw_string_new(pairs.items[deletes ? 2 * i : i]);
+    for (size_t i = 0; i < count; i += deletes ? 1 : 2)
+        rm.HashSet(opened.key, 0, args[i], deletes ? RM_HASH_DELETE : args[i + 1], NULL);
+    if (count) {
+        rm.Replicate(current.context, deletes ? "HDEL" : "HSET", "sv", opened.name, args, count);
+        rm.SignalModifiedKey(current.context, opened.name);
+        bool is_gone = rm.KeyType(opened.key) == RM_TYPE_EMPTY;
+        kw_locks_on_key_event(current.context, RM_ON_HASH, is_gone ? "del" : deletes ? "hdel" : "hset", opened.name);
+    }
+    free_strings(args, count);
+    close_named(opened);
+    return count > 0;
+}
+
+static bool remove_key(kw_text key) {
+    open_key opened = open_named(key);
+    bool exists = opened.type != RM_TYPE_EMPTY;
+    if (exists && current.may_replicate && rm.UnlinkKey(opened.key) == RM_OK) {
+        rm.Replicate(current.context, "UNLINK", "s", opened.name);
+        exists = false;
+    }
+    close_named(opened);
+    return !exists;
+}
+
+static bool has_locks(int slot) {
+    return kw_locks_transaction_hash(slot).length > 0;
+}
+
+static long long get_expiry(kw_text key) {
+    open_key opened = open_named(key);
+    long long at_ms = opened.type == RM_TYPE_EMPTY ? KW_NO_KEY : rm.GetAbsExpire(opened.key);
+    close_named(opened);
+    return at_ms;
+}
+
+static bool set_expiry(kw_text key, long long at_ms) {
+    open_key opened = open_named(key);
+    bool changed = current.may_replicate && rm.SetAbsExpire(opened.key, at_ms) == RM_OK;
+    if (changed && at_ms == KW_NO_EXPIRY) rm.Replicate(current.context, "PERSIST", "s", opened.name);
+    if (changed && at_ms != KW_NO_EXPIRY) rm.Replicate(current.context, "PEXPIREAT", "sl", opened.name, at_ms);
+    close_named(opened);
+    return changed || opened.type == RM_TYPE_EMPTY;
+}
+
+/* During a pause, CLIENT UNBLOCK would hit postponed commands. */
+static bool unblock(kw_text key, bool as_destination) {
+    kw_is_calling = true;
+    bool succeeded = current.may_replicate && kw_waiters_unblock(current.context, key, as_destination) >= 0;
+    kw_is_calling = false;
+    return succeeded;
+}
+
+/* ---- Replies */
+
+static void reply_string(kw_text string) {
+    rm.ReplyWithStringBuffer(current.context, string.bytes, string.length);
+}
+
+static void reply_with_line(const kw_token *token) {
+    kw_arena arena = {0};
+    const char *line = kw_arena_copy(&arena, token->text).bytes;
+    if (token->type == ',')
+        rm.ReplyWithDouble(current.context, strtod(line, NULL));
+    else
+        (token->type == '+' ? rm.ReplyWithSimpleString : rm.ReplyWithError)(current.context, line);
+    kw_arena_clear(&arena);
+}
+
+/* Replies to the running command with well-formed RESP. */
+static void reply_with(kw_text text) {
+    rm_context *context = current.context;
+    kw_text last = kw_call_peek(current.last_reply);
+    if (kw_text_equals(text, last) && rm.ReplyWithCallReply(context, current.last_reply) == RM_OK) return;
+    for (kw_token token; kw_text_read_token(&text, &token);) {
+        size_t format = token.text.length < sizeof "txt:" - 1 ? 0 : sizeof "txt:" - 1;
+        switch (token.type) {
+        case '$': reply_string(token.text); break;
+        case ':': rm.ReplyWithLongLong(context, token.integer); break;
+        case '*': rm.ReplyWithArray(context, (long)token.integer); break;
+        case '%': rm.ReplyWithMap(context, (long)token.integer); break;
+        case '~': rm.ReplyWithSet(context, (long)token.integer); break;
+        case '_': rm.ReplyWithNull(context); break;
+        case '#': rm.ReplyWithBool(context, kw_text_is(token.text, "t")); break;
+        case '(': rm.ReplyWithBigNumber(context, token.text.bytes, token.text.length); break;
+        case '=':
+            rm.ReplyWithVerbatimStringType(context, token.text.bytes + format, token.text.length - format,
+                                           format ? token.text.bytes : "txt");
+            break;
+        default: reply_with_line(&token);
+        }
+    }
+}
+
+/* ---- The commands */
+
+static long long now_ms(void) {
+    return rm.Milliseconds();
+}
+
+static kw_step_server server = {
+    .node = &node,
+    .call = call,
+    .describe = describe,
+    .find_keys = find_keys,
+    .get_field = get_field,
+    .get_fields = get_fields,
+    .set_fields = set_fields,
+    .remove = remove_key,
+    .has_locks = has_locks,
+    .get_expiry = get_expiry,
+    .set_expiry = set_expiry,
+    .unblock = unblock,
+    .check_memory = check_memory,
+    .obstacle = kw_lock_obstacle,
+    .reserve = kw_reservation_set,
+    .is_reserved = kw_reservation_blocks,
+    .count_rejection = kw_rejection_count,
+    .now_ms = now_ms,
+    .reply = reply_with,
+    .reply_string = reply_string,
+};
+
+void kw_steps_on_new_term(void) {
+    node.primary_since_ms = now_ms();
+}
+
+static void end_command(void) {
+    forget_last_reply();
+    current.context = NULL;
+    current.strings = NULL;
+    current.argv = NULL;
+}
+
 static void set_paused(kw_step *step) {
     paused = step;
     kw_script_is_hop = step != NULL;
@@ -43,10 +355,16 @@ void kw_hop_check_script(void) {
     set_paused(NULL);
 }
 
-void kw_step_commands_init(void) {
+void kw_step_commands_init(const kw_step_features *features) {
     unsigned char random[SECRET_BYTES];
     rm.GetRandomBytes(random, sizeof random);
     for (size_t i = 0; i < sizeof random; i++) snprintf(secret + 2 * i, 3, "%02x", random[i]);
+    server.is_blocked = features->is_blocked;
+    server.update_name = features->update_name;
+    admit_call = features->admit_call;
+    rm.GetRandomBytes((unsigned char *)&node.process, sizeof node.process);
+    node.process &= INT64_MAX;
+    kw_steps_on_new_term();
 }
 
 static bool is_secret(kw_text text) {
@@ -73,15 +391,16 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     if (!paused && argc != 2) return rm.WrongArity(context);
     if (!paused && in_script && !kw_script_access_admit(context, remove_proxy_secret(&args[1]))) return RM_OK;
     if (!paused && kw_fenced) return kw_unleased_command(context, argv, argc);
-    bool may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic() && !kw_text_is(args[0], "kw.step_ro");
-    const kw_step_server *server = kw_step_server_begin(context, may_replicate);
+    KW_MODULE_ASSERT(!current.context);
+    current.context = context;
+    current.may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic() && !kw_text_is(args[0], "kw.step_ro");
     if (paused)
         set_paused(kw_step_resume(paused, (kw_list){args + 2, (size_t)argc - 2}));
     else if (kw_catalog_load())
-        set_paused(kw_step_start(server, args[1], (kw_text){secret, in_script ? sizeof secret - 1 : 0}));
+        set_paused(kw_step_start(&server, args[1], (kw_text){secret, in_script ? sizeof secret - 1 : 0}));
     else
         rm.ReplyWithError(context, "ERR Cannot run a step, because COMMAND has failed. Do not rename that command.");
-    kw_step_server_end();
+    end_command();
     return RM_OK;
 }
 
@@ -130,12 +449,16 @@ int kw_call_command(rm_context *context, rm_string **argv, int argc) {
         *args = argc > KW_INLINE_ARGUMENTS ? rm.Calloc((size_t)argc, sizeof *args) : buffer;
     args[0] = (kw_text){diverted.bytes, diverted.length};
     for (int i = 1; i < argc; i++) args[i] = kw_text_of(argv[i]);
-    kw_step_server_begin_call(context, diverted.info, argv, args);
+    KW_MODULE_ASSERT(!current.context);
+    current.context = context;
+    current.info = diverted.info;
+    current.strings = argv;
+    current.argv = args;
     if (diverted.reply.length)
-        kw_step_server_reply(diverted.reply);
+        reply_with(diverted.reply);
     else
         kw_step_call(paused, (kw_list){args, (size_t)argc}, rm.GetContextFlags(context) & RM_USES_RESP3 ? 3 : 2);
-    kw_step_server_end();
+    end_command();
     if (args != buffer) rm.Free(args);
     return RM_OK;
 }
