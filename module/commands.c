@@ -11,7 +11,7 @@
 #include "base/module_version.h"
 #include "module/blocked_client_order.h"
 #include "module/families.h"
-#include "module/filter.h"
+#include "module/filter/filter.h"
 #include "module/lease/lease.h"
 #include "module/lease/stop_serving.h"
 #include "module/lib/slots.h"

@@ -9,7 +9,7 @@
 #include "module/blocked_client_order.h"
 #include "module/commands.h"
 #include "module/families.h"
-#include "module/filter.h"
+#include "module/filter/filter.h"
 #include "module/lease/aof_record.h"
 #include "module/lease/divergence.h"
 #include "module/lease/lease.h"

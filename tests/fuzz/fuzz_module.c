@@ -21,7 +21,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "module/filter.h"
+#include "module/filter/filter.h"
 #include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
 #include "module/lib/resp.h"

@@ -1,6 +1,6 @@
 /* The command filter, which every command passes before the server looks it up. */
-#ifndef KW_MODULE_FILTER_H
-#define KW_MODULE_FILTER_H
+#ifndef KW_MODULE_FILTER_FILTER_H
+#define KW_MODULE_FILTER_FILTER_H
 
 #include "module/server/api.h"
 

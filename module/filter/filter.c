@@ -1,22 +1,21 @@
 /*
  * The filter sees every command, including the calls of scripts and modules and the replication stream. It is a list of
- * stages, which is at the end of this file. A filter cannot reply, so a stage
- * rejects a command by rewriting it into one that fails.
+ * stages, which is at the end of this file. A filter cannot reply, so a stage rejects a command by rewriting it into
+ * one that fails. reject_locked_keys.c does that for locks and for the fence.
  *
  * The filter also runs before authentication. Unless the sender is known to have logged in, whatever a command changes
  * for other clients is therefore deferred until the next command, and is dropped if the server has replied with an
  * error.
  */
-#include "module/filter.h"
+#include "module/filter/filter.h"
 
-#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
-#include "base/module_version.h"
 #include "module/blocked_client_order.h"
 #include "module/families.h"
+#include "module/filter/request.h"
 #include "module/lease/aof_record.h"
 #include "module/lease/divergence.h"
 #include "module/lease/lease.h"
@@ -27,7 +26,6 @@
 #include "module/migration.h"
 #include "module/script_key_names.h"
 #include "module/server/arguments.h"
-#include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
 #include "module/server/catalog.h"
 #include "module/server/client_list.h"
@@ -36,7 +34,6 @@
 #include "module/server/replication.h"
 #include "module/subscriber_counts.h"
 #include "module/txn/key_locks.h"
-#include "module/txn/pending_commands.h"
 #include "module/txn/rejection_numbers.h"
 #include "module/txn/reservations.h"
 #include "module/txn/step_commands.h"
@@ -50,24 +47,6 @@ typedef enum {
     ACCEPT,  /* it runs as it is now, and the later stages do not apply */
     REJECT,  /* it has been made to fail, and the later stages do not apply */
 } verdict;
-
-typedef enum {
-    ORDINARY,
-    WHOLE_SLOT, /* may use keys that it does not name, or must not separate keys from their locks */
-    BLOCKING,
-    MULTI,
-    EXEC,
-    DISCARD,
-    WATCH,
-    FLUSH,
-    SYNC,
-    REPLCONF,
-    CLUSTER,
-    SELECT,
-    FUNCTION,
-    SPUBLISH,
-    CONFIG,
-} command_kind;
 
 static const struct {
     const char *name;
@@ -92,46 +71,6 @@ static const struct {
     {"spublish", SPUBLISH},   {"config", CONFIG},
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
-
-/* What a command changes for other clients. A slot is meaningful only with the flag before it. */
-typedef struct {
-    bool is_rejected;
-    int rejected_slots[3]; /* any of them may be KW_NO_SLOT */
-    bool reserves;
-    int reserved_slot; /* KW_NO_SLOT for the node */
-    bool sets_slot;    /* CLUSTER SETSLOT */
-    int set_slot;
-    char action[sizeof "importing"];
-    bool runs_queued_function;
-} effects;
-
-/* What the first stages learn about every command. It stays in registers, so do not pass its address out of line. */
-typedef struct {
-    rm_command *command;
-    kw_text name;
-    command_kind kind;
-    int slot;               /* the slot in which a conflict was found, or KW_NO_SLOT */
-    int tag_slot;           /* from KW.AFTER, or KW_NO_SLOT */
-    bool overtakes;         /* it follows a rejected command */
-    bool is_blocked;        /* by the key families, or while subscribers move */
-    bool is_large;          /* it had the KW.LARGE: tag, so the proxy has no copy of it */
-    bool has_current_names; /* KW.NAMES has renamed its keys by the node's own families */
-} summary;
-
-/* The state of a command that needs the later stages too. Its first fields are those of the summary. */
-typedef struct {
-    rm_command *command;
-    kw_text name;
-    command_kind kind;
-    int slot, tag_slot;
-    bool overtakes, is_blocked, is_large;
-    rm_string **argv; /* NULL until read_arguments() */
-    int argc;
-    rm_string **inline_argv;
-    uint64_t client_id; /* 0 on Redis 7.0 */
-    kw_multi *multi;    /* NULL outside of MULTI, and always on Redis 7.0 */
-    effects effects;
-} request;
 
 static bool entered; /* the most recent script has called KW.ENTER */
 static bool may_have_queued_function;
@@ -204,123 +143,18 @@ static void apply_or_defer(const request *r) {
     }
 }
 
-static void reserve(request *r, int slot) {
-    r->effects.reserves = true;
-    r->effects.reserved_slot = slot;
-}
-
-/* ---- Conflicts */
-
-static bool keys_conflict(request *r) {
-    int count = 0;
-    int *positions = kw_catalog_keys(r->argv, r->argc, &count);
-    if (count == KW_UNKNOWN_KEYS && r->multi) r->multi->needs_node = true;
-    if (!positions) return count == KW_UNKNOWN_KEYS && (kw_fenced || kw_locked_slots > 0);
-    for (int i = 0; i < count && r->slot == KW_NO_SLOT; i++) {
-        rm_string *key = r->argv[positions[i]];
-        int slot = kw_text_slot(kw_text_of(key));
-        if (r->multi && r->multi->slot == KW_NO_SLOT) r->multi->slot = slot;
-        if (kw_fenced) r->slot = slot;
-        if (kw_fenced || !kw_locks_in_slot(slot)) continue;
-        if (r->kind == WHOLE_SLOT || kw_server_is_in_script() || kw_locks_cover_key(slot, key)) r->slot = slot;
-    }
-    rm.Free(positions);
-    if (r->slot == KW_NO_SLOT) return false;
-    if (kw_text_is(kw_text_of(r->argv[0]), "migrate")) reserve(r, r->slot);
-    return true;
-}
-
-static bool setslot_conflicts(request *r) {
-    uint64_t slot;
-    if (r->argc < 4 || !kw_text_is(kw_text_of(r->argv[1]), "setslot") ||
-        !kw_string_to_number(r->argv[2], KW_SLOTS - 1, &slot) || !kw_text_is(kw_text_of(r->argv[3]), "migrating"))
-        return false;
-    if (r->multi) r->multi->needs_node = true;
-    if (kw_locks_transaction_hash((int)slot).length == 0) return false;
-    r->slot = (int)slot;
-    reserve(r, r->slot);
-    return true;
-}
-
-static bool flush_conflicts(request *r) {
-    if (r->multi) r->multi->needs_node = true;
-    reserve(r, KW_NO_SLOT);
-    return kw_locked_slots > 0;
-}
-
-static bool exec_conflicts(request *r) {
-    if (!r->multi) return false;
-    if (r->multi->slot != KW_NO_SLOT && kw_locks_changed_since(r->multi->slot, r->multi->lock_changes))
-        r->slot = r->multi->slot;
-    return r->slot != KW_NO_SLOT || (r->multi->needs_node && kw_locked_slots > 0);
-}
-
-/* A primary without a lease must not use its keys, or give slots to itself. */
-static bool fence_conflicts(request *r) {
-    if (r->kind == EXEC) return r->multi && (r->multi->slot != KW_NO_SLOT || r->multi->needs_node);
-    if (r->kind == FLUSH) return !entered; /* the leader empties a replaced primary from a script */
-    if (r->kind == CLUSTER) return r->argc > 1 && kw_text_is(kw_text_of(r->argv[1]), "setslot");
-    return r->kind != WATCH && keys_conflict(r);
-}
-
-/* Returns true if the command conflicts with a lock, or with the fence, which acts like a lock on every key. */
-static bool conflicts(request *r) {
-    if (kw_fenced) return fence_conflicts(r);
-    switch (r->kind) {
-    case ORDINARY:
-    case WHOLE_SLOT:
-    case SPUBLISH:
-    case BLOCKING: return (kw_locked_slots > 0 || (r->multi && r->multi->slot == KW_NO_SLOT)) && keys_conflict(r);
-    case CLUSTER: return setslot_conflicts(r);
-    case FLUSH: return flush_conflicts(r);
-    case EXEC: return exec_conflicts(r);
-    default: return false;
-    }
-}
-
-static void reject(request *r, bool from_script) {
-    KW_MODULE_ASSERT(r->kind != MULTI && r->kind != DISCARD && r->argc == rm.CommandFilterArgsCount(r->command));
-    /* KW.LOCKED needs no login, so it would show anyone which keys are locked. */
-    bool needs_login = rm.CommandFilterGetClientId && !kw_client_has_logged_in(r->command, r->multi);
-    char name[32];
-    snprintf(name, sizeof name, needs_login ? "KW.LOCKED.DEFAULT" : "KW.LOCKED");
-    if (needs_login) r->multi = NULL; /* the server has refused its MULTI, if any */
-    if (r->kind == EXEC) {
-        /* With an extra argument, EXEC discards the transaction. While a script runs, EXEC fails anyway. */
-        if (!from_script) rm.CommandFilterArgInsert(r->command, 1, kw_string_new(KW_TEXT("LOCKED")));
-        return;
-    }
-    if (r->is_large && !from_script && !r->multi) {
-        rm.CommandFilterArgInsert(r->command, 0, kw_string_new(KW_TEXT(KW_LARGE_TAG)));
-        rm.CommandFilterArgInsert(r->command, 0, kw_string_new((kw_text){name, strlen(name)}));
-        return;
-    }
-    /*
-     * Inside MULTI, KW.LOCKED would be queued and the other commands would run, so an error must abort them all. Redis
-     * 7.0 does not tell which client is inside one. On later servers, the new name must be that of a registered
-     * command.
-     */
-    bool is_unknown = !from_script && !rm.CommandFilterGetClientId && (!kw_fenced || may_have_multi);
-    if (!from_script && r->multi) snprintf(name, sizeof name, kw_fenced ? "KW.LOCKED.NO-LEASE" : "KW.LOCKED.MULTI");
-    if (is_unknown) snprintf(name, sizeof name, "KW.LOCKED:%" PRIu64, kw_rejection_last(KW_NO_SLOT));
-    for (int i = r->argc - 1; i > 0; i--) rm.CommandFilterArgDelete(r->command, i);
-    kw_argument_replace(r->command, 0, (kw_text){name, strlen(name)});
-    if (is_unknown && kw_fenced)
-        rm.CommandFilterArgInsert(r->command, 1, kw_string_new(KW_TEXT(KW_NO_LEASE))); /* it is quoted */
-}
-
 /* ---- The stages for every command. They are inlined, and call nothing else in this file for a plain command. */
 
 /* The module's own calls need no filtering. */
-static KW_INLINE verdict read_name(summary *s) {
+static KW_INLINE verdict read_name(request *r) {
     if (kw_is_calling) return ACCEPT;
-    s->name = kw_argument(s->command, 0);
+    r->name = kw_argument(r->command, 0);
     return PASS;
 }
 
 /* Notices what has happened since the previous command, for which the server has no event. */
-static KW_INLINE verdict catch_up(summary *s) {
-    (void)s;
+static KW_INLINE verdict catch_up(request *r) {
+    (void)r;
     if (deferred.exists) kw_filter_settle();
     if (rm.AvoidReplicaTraffic()) kw_pause_note_command();
     if (entered) entered = kw_server_is_in_script();
@@ -351,41 +185,41 @@ static int parse_order_tag(kw_text tag, uint64_t *seen) {
 }
 
 /* Applies and removes a tag of the proxy. If a tag stays, the server rejects it as an unknown command. */
-static KW_INLINE verdict remove_proxy_tag(summary *s) {
-    if (s->name.length <= strlen("KW.NAMES") || s->name.bytes[strlen("KW.NAMES")] != ':') return PASS;
-    kw_text tag = s->name;
+static KW_INLINE verdict remove_proxy_tag(request *r) {
+    if (r->name.length <= strlen("KW.NAMES") || r->name.bytes[strlen("KW.NAMES")] != ':') return PASS;
+    kw_text tag = r->name;
     if (kw_text_skip(&tag, "KW.NAMES:")) {
-        s->has_current_names = kw_has_families && kw_families_follow(tag);
-        return kw_script_keys_rename(s->command, tag) ? REWRITE : REJECT;
+        r->has_current_names = kw_has_families && kw_families_follow(tag);
+        return kw_script_keys_rename(r->command, tag) ? REWRITE : REJECT;
     }
-    if (rejects_tag(s->command, tag)) return REJECT;
-    bool has_command = rm.CommandFilterArgsCount(s->command) > 1;
+    if (rejects_tag(r->command, tag)) return REJECT;
+    bool has_command = rm.CommandFilterArgsCount(r->command) > 1;
     if (kw_text_skip(&tag, "KW.FIRST:")) {
         if (!has_command || kw_queue_exists(tag)) return REJECT; /* other clients wait in this queue */
     } else if (has_command && kw_text_equals(tag, KW_TEXT(KW_LARGE_TAG))) {
-        s->is_large = true;
+        r->is_large = true;
     } else {
         uint64_t seen = 0;
-        if (has_command) s->tag_slot = parse_order_tag(tag, &seen);
-        if (s->tag_slot == KW_NO_SLOT) return PASS;
-        s->overtakes = kw_rejection_last(s->tag_slot) > seen;
+        if (has_command) r->tag_slot = parse_order_tag(tag, &seen);
+        if (r->tag_slot == KW_NO_SLOT) return PASS;
+        r->overtakes = kw_rejection_last(r->tag_slot) > seen;
     }
-    rm.CommandFilterArgDelete(s->command, 0);
+    rm.CommandFilterArgDelete(r->command, 0);
     return REWRITE;
 }
 
 /* Blocks a command whose key names are outdated. In a script's call, updates them instead. */
-static KW_INLINE verdict check_family_names(summary *s) {
+static KW_INLINE verdict check_family_names(request *r) {
     if (kw_script_is_hop) kw_hop_check_script();
-    if (!kw_has_families || entered || s->has_current_names) return PASS;
+    if (!kw_has_families || entered || r->has_current_names) return PASS;
     int slot = KW_NO_SLOT;
-    s->is_blocked = kw_families_filter(s->command, &slot);
-    s->slot = slot;
+    r->is_blocked = kw_families_filter(r->command, &slot);
+    r->slot = slot;
     return PASS; /* the name and the number of arguments are unchanged */
 }
 
-static KW_INLINE verdict divert_hop_call(summary *s) {
-    return kw_script_is_hop && kw_hop_divert_call(s->command) ? ACCEPT : PASS;
+static KW_INLINE verdict divert_hop_call(request *r) {
+    return kw_script_is_hop && kw_hop_divert_call(r->command) ? ACCEPT : PASS;
 }
 
 static KW_INLINE bool may_be_tracked(rm_command *command) {
@@ -394,11 +228,11 @@ static KW_INLINE bool may_be_tracked(rm_command *command) {
 }
 
 /* Special commands continue even after KW.ENTER, because other clients can send MULTI during a busy script. */
-static KW_INLINE verdict accept_plain_command(summary *s) {
-    s->kind = kind_of(s->name);
-    if (s->name.length == strlen("wait") && kw_text_is(s->name, "wait")) kw_lease_on_wait();
-    if (s->kind != ORDINARY || kw_fenced || s->is_blocked) return PASS;
-    return entered || !(kw_locked_slots || s->overtakes || may_be_tracked(s->command)) ? ACCEPT : PASS;
+static KW_INLINE verdict accept_plain_command(request *r) {
+    r->kind = kind_of(r->name);
+    if (r->name.length == strlen("wait") && kw_text_is(r->name, "wait")) kw_lease_on_wait();
+    if (r->kind != ORDINARY || kw_fenced || r->is_blocked) return PASS;
+    return entered || !(kw_locked_slots || r->overtakes || may_be_tracked(r->command)) ? ACCEPT : PASS;
 }
 
 /* ---- The stages for special commands, and for all commands while the node has locks or is fenced */
@@ -432,6 +266,12 @@ static verdict check_import_ticket(request *r) {
 
 static verdict guard_handover(request *r) {
     return (r->kind == CLUSTER || r->kind == WHOLE_SLOT) && kw_handover_filter(r->command) ? REWRITE : PASS;
+}
+
+/* The remaining stages do nothing for most scripts, and the cost of the next one grows with the arguments. */
+static verdict accept_plain_script(request *r) {
+    if (r->kind != WHOLE_SLOT || kw_fenced || r->is_blocked || kw_locked_slots || r->overtakes) return PASS;
+    return may_be_tracked(r->command) || kw_channels_may_hold() ? PASS : ACCEPT;
 }
 
 /* No later stage may rewrite the command, except to reject it. */
@@ -494,24 +334,9 @@ static verdict hold_messages(request *r) {
 /* Rejects a command that conflicts with a lock or the fence, or that an earlier stage has blocked. */
 static verdict enforce_locks(request *r) {
     if ((entered || kw_script_is_hop) && !kw_fenced) return PASS;
-    /* Without its MULTI, a transaction's commands would run one by one. Without its DISCARD, it would stay open. */
-    if (r->kind == MULTI || r->kind == DISCARD) return PASS;
-    if (!r->is_blocked && !conflicts(r) && !r->overtakes) return PASS;
-
-    /* The replication stream and the stream of an atomic slot import must be applied, whatever is locked. */
-    int flags = rm.GetContextFlags(kw_context);
-    if (flags & (RM_IS_REPLICA | RM_IS_LOADING) && !r->is_blocked) return PASS;
-    if (r->slot != KW_NO_SLOT && !kw_atomic_slot_is_served(r->slot)) return PASS;
-
-    effects rejection = {true, .rejected_slots = {r->slot, r->tag_slot, r->multi ? r->multi->slot : KW_NO_SLOT}};
-    if (rm.CommandFilterGetClientId) {
-        r->effects.is_rejected = true;
-        memcpy(r->effects.rejected_slots, rejection.rejected_slots, sizeof rejection.rejected_slots);
-    } else {
-        apply(&rejection); /* Redis 7.0 reports the unknown command without checking the login */
-    }
-    reject(r, flags & RM_IN_SCRIPT);
-    return REJECT;
+    r->has_entered = entered;
+    r->may_have_multi = may_have_multi;
+    return kw_reject_if_locked(r) ? REJECT : PASS;
 }
 
 static void track_client(const request *r, bool rejected) {
@@ -539,13 +364,13 @@ static KW_INLINE bool is_consistent(rm_command *command, kw_text name, int slot)
         KW_MODULE_ASSERT(is_consistent((state)->command, (state)->name, (state)->slot));                               \
     } while (0)
 
-static KW_INLINE verdict run_first_stages(summary *s) {
-    RUN(s, read_name);
-    RUN(s, catch_up);
-    RUN(s, remove_proxy_tag);
-    RUN(s, check_family_names);
-    RUN(s, divert_hop_call);
-    RUN(s, accept_plain_command);
+static KW_INLINE verdict run_first_stages(request *r) {
+    RUN(r, read_name);
+    RUN(r, catch_up);
+    RUN(r, remove_proxy_tag);
+    RUN(r, check_family_names);
+    RUN(r, divert_hop_call);
+    RUN(r, accept_plain_command);
     return PASS;
 }
 
@@ -554,6 +379,7 @@ static KW_INLINE verdict run_later_stages(request *r) {
     RUN(r, check_import_ticket);
     RUN(r, guard_replication);
     RUN(r, guard_handover);
+    RUN(r, accept_plain_script);
     RUN(r, read_arguments);
     RUN(r, identify_client);
     RUN(r, watch_libraries);
@@ -566,7 +392,8 @@ __attribute__((noinline)) static void inspect(request r) {
     rm_string *inline_argv[KW_INLINE_ARGUMENTS];
     r.inline_argv = inline_argv;
     bool is_rejected = run_later_stages(&r) == REJECT;
-    KW_MODULE_ASSERT(r.argv && (is_rejected || !r.effects.is_rejected));
+    if (!r.argv) return; /* a plain script */
+    KW_MODULE_ASSERT(is_rejected || !r.effects.is_rejected);
     /* The replication stream must be applied, whatever is locked. */
     KW_MODULE_ASSERT(!is_rejected || r.is_blocked ||
                      !(rm.GetContextFlags(kw_context) & (RM_IS_REPLICA | RM_IS_LOADING)));
@@ -576,7 +403,8 @@ __attribute__((noinline)) static void inspect(request r) {
 }
 
 void kw_filter(rm_command *command) {
-    summary s = {command, .slot = KW_NO_SLOT, .tag_slot = KW_NO_SLOT};
-    if (run_first_stages(&s) != PASS) return;
-    inspect((request){command, s.name, s.kind, s.slot, s.tag_slot, s.overtakes, s.is_blocked, .is_large = s.is_large});
+    request r = {command, .slot = KW_NO_SLOT, .tag_slot = KW_NO_SLOT};
+    if (run_first_stages(&r) != PASS) return;
+    /* With this copy, a plain command does not pay for initializing the other fields. */
+    inspect((request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked, .is_large = r.is_large});
 }

@@ -1,0 +1,63 @@
+/* What the filter knows about the command that it is inspecting. Only the files of this directory use it. */
+#ifndef KW_MODULE_FILTER_REQUEST_H
+#define KW_MODULE_FILTER_REQUEST_H
+
+#include "module/txn/pending_commands.h"
+
+typedef enum {
+    ORDINARY,
+    WHOLE_SLOT, /* may use keys that it does not name, or must not separate keys from their locks */
+    BLOCKING,
+    MULTI,
+    EXEC,
+    DISCARD,
+    WATCH,
+    FLUSH,
+    SYNC,
+    REPLCONF,
+    CLUSTER,
+    SELECT,
+    FUNCTION,
+    SPUBLISH,
+    CONFIG,
+} command_kind;
+
+/* What a command changes for other clients. A slot is meaningful only with the flag before it. */
+typedef struct {
+    bool is_rejected;
+    int rejected_slots[3]; /* any of them may be KW_NO_SLOT */
+    bool reserves;
+    int reserved_slot; /* KW_NO_SLOT for the node */
+    bool sets_slot;    /* CLUSTER SETSLOT */
+    int set_slot;
+    char action[sizeof "importing"];
+    bool runs_queued_function;
+} effects;
+
+/* The first stages keep it in registers, so they must not pass its address out of line. */
+typedef struct {
+    rm_command *command;
+    kw_text name;
+    command_kind kind;
+    int slot;               /* the slot in which a conflict was found, or KW_NO_SLOT */
+    int tag_slot;           /* from KW.AFTER, or KW_NO_SLOT */
+    bool overtakes;         /* it follows a rejected command */
+    bool is_blocked;        /* by the key families, or while subscribers move */
+    bool is_large;          /* it had the KW.LARGE: tag, so the proxy has no copy of it */
+    bool has_current_names; /* KW.NAMES has renamed its keys by the node's own families; only for the first stages */
+
+    /* Only for the later stages. */
+    rm_string **argv; /* NULL until read_arguments() */
+    int argc;
+    rm_string **inline_argv;
+    uint64_t client_id;  /* 0 on Redis 7.0 */
+    kw_multi *multi;     /* NULL outside of MULTI, and always on Redis 7.0 */
+    bool has_entered;    /* the running script has called KW.ENTER */
+    bool may_have_multi; /* on Redis 7.0, some client may be inside MULTI */
+    effects effects;
+} request;
+
+/* reject_locked_keys.c. Returns true if it has rejected the command. */
+bool kw_reject_if_locked(request *r);
+
+#endif
