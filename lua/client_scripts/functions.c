@@ -84,10 +84,10 @@ bool kw_script_cache_is_read_only_function(const struct kw_script_cache *cache, 
     return false;
 }
 
-/* Fills in lua/scripts/wrappers/function.lua. */
-void kw_functions_append_script(const struct kw_functions *functions, const struct kw_arg *name,
-                                const struct kw_script_facts *facts, struct kw_str *out) {
-    const struct function *row = find(functions, name);
+/* Appends the script that is equivalent to a known function, by filling in lua/scripts/wrappers/function.lua. */
+static void emit_function(struct kw_script *function, const void *functions, struct kw_str *out) {
+    KW_ASSERT(function->is_function);
+    const struct function *row = find(functions, &(struct kw_arg){function->name, function->by_name.len});
     KW_ASSERT(row);
     struct kw_arg code = {row->code->str, row->code->len};
     kw_str_append_text(out, "#!lua");
@@ -98,14 +98,8 @@ void kw_functions_append_script(const struct kw_functions *functions, const stru
     const char *rest = kw_lua_append_until(out, kw_lua_wrappers_function, "PROXY_FUNCTION_NAME");
     kw_lua_append_string(out, row->name->str, row->name->len);
     rest = kw_lua_append_until(out, rest, "PROXY_LIBRARY_CODE()");
-    kw_script_append_protected(facts, code, kw_script_skip_shebang(code.data, code.len), out);
+    kw_script_append_protected(kw_script_facts_of(function), code, kw_script_skip_shebang(code.data, code.len), out);
     kw_str_printf(out, "\n%s", rest);
-}
-
-static void emit_function(struct kw_script *function, const void *functions, struct kw_str *out) {
-    KW_ASSERT(function->is_function);
-    struct kw_arg name = {function->name, function->by_name.len};
-    kw_functions_append_script(functions, &name, kw_script_facts_of(function), out);
 }
 
 struct kw_script *kw_script_runnable(struct kw_script_cache *cache, struct kw_script *script) {

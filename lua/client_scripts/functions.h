@@ -10,10 +10,8 @@
 #include <stddef.h>
 
 #include "base/arg.h"
-#include "base/str.h"
 
 struct kw_functions;
-struct kw_script_facts;
 
 /* Parses a RESP2 reply to FUNCTION LIST WITHCODE. The caller owns the result. Returns NULL if the reply is invalid. */
 struct kw_functions *kw_functions_new(const char *reply, size_t len);
@@ -22,9 +20,5 @@ void kw_functions_free(struct kw_functions *functions);
 /* Returns the code of the function's library, borrowed. Its data is NULL if the function is unknown, or `functions` is.
  */
 struct kw_arg kw_functions_code(const struct kw_functions *functions, const struct kw_arg *name);
-
-/* Appends the script that is equivalent to a known function. `facts` are those of its library. */
-void kw_functions_append_script(const struct kw_functions *functions, const struct kw_arg *name,
-                                const struct kw_script_facts *facts, struct kw_str *out);
 
 #endif

@@ -6,7 +6,6 @@
 #include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "cluster/keyspace/numbered_databases.h"
-#include "lua/rewrite/keyspace_preamble.h"
 #include "lua/scripts/embedded.h"
 
 static const struct {
@@ -21,11 +20,6 @@ const char *kw_db_script_find(const struct kw_command *cmd) {
         if (strcmp(scripts[i].command, cmd->name) == 0) return scripts[i].script;
     }
     return NULL;
-}
-
-void kw_db_script_put_sort(const struct kw_namespace *ns, struct kw_str *out) {
-    kw_str_append_text(out, KW_DB_SCRIPT_MARK);
-    kw_keyspace_append_sort(ns, out);
 }
 
 size_t kw_db_script_args_start(const struct kw_arg *argv, size_t argc) {

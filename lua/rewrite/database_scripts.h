@@ -20,11 +20,6 @@ const char *kw_db_script_find(const struct kw_command *cmd);
 /* Returns the index at which the client's command starts in a database script call, or 0 for any other command. */
 size_t kw_db_script_args_start(const struct kw_arg *argv, size_t argc);
 
-struct kw_namespace;
-
-/* Appends the script for SORT with patterns. Only a database in one slot needs its empty key as the last key. */
-void kw_db_script_put_sort(const struct kw_namespace *ns, struct kw_str *out);
-
 /* Returns true if the options of this FLUSHALL or FLUSHDB command are valid. */
 bool kw_db_script_flush_is_valid(const struct kw_arg *argv, size_t argc);
 

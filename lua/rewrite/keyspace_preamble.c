@@ -303,6 +303,7 @@ void kw_keyspace_append_sort(const struct kw_namespace *ns, struct kw_str *out) 
     struct preamble preamble = preamble_for(ns, false);
     preamble.facts = &(struct kw_script_facts){.literals = literals, .literal_count = KW_ARRAY_LEN(literals)};
     preamble.sections |= SECTION_SERVED | SECTION_API | SECTION_COMMANDS | SECTION_OPTIONS | SECTION_SORT;
+    kw_str_append_text(out, KW_DB_SCRIPT_MARK);
     put_preamble(&preamble, kw_lua_keyspace_preamble, out);
     kw_str_append_text(out, kw_lua_keyspace_sort_command);
 }

@@ -5,8 +5,8 @@
  * The planner (lua/rewrite/plan.h) chooses between two forms:
  *
  *   For the module   Each call gets the rule as an additional first argument, which the filter removes
- * (module/script_key_names.h). redis.call('HGET', id .. ':x', field) becomes redis.call(__keyspace,'HGET', id .. ':x',
- * field). For Lua          `redis` is shadowed with a table whose call() and pcall() translate commands and replies.
+ *                    (module/script_key_names.h). redis.call('GET', id) becomes redis.call(__keyspace,'GET', id).
+ *   For Lua          `redis` is shadowed with a table whose call() and pcall() translate commands and replies.
  *
  * The preamble is prepended to the script's first line, so line numbers do not change. It depends only on the kind of
  * database, so one text serves all databases of a kind. It expects this in addition to the client's arguments:
@@ -45,8 +45,8 @@ void kw_keyspace_append_for_lua(const struct kw_namespace *ns, const struct kw_s
                                 bool is_wrapped, struct kw_str *out);
 
 /*
- * Appends a script that runs the SORT or SORT_RO command in its ARGV, which has the client's names. It needs the
- * additional key of a database in one slot, and no additional arguments.
+ * Appends a database script (database_scripts.h) that runs the SORT or SORT_RO command in its ARGV, which has the
+ * client's names. It needs the additional key of a database in one slot, and no additional arguments.
  */
 void kw_keyspace_append_sort(const struct kw_namespace *ns, struct kw_str *out);
 

@@ -17,6 +17,7 @@
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
 #include "lua/rewrite/database_scripts.h"
+#include "lua/rewrite/keyspace_preamble.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/session/call.h"
@@ -322,7 +323,7 @@ static bool map_sort(struct kw_mapping *mapping) {
     if (kw_names_reserved_unplanned(mapping->session, mapping->cmd, mapping->argv, mapping->argc, mapping->error))
         return false;
     struct kw_str script = {0};
-    kw_db_script_put_sort(mapping->ns, &script);
+    kw_keyspace_append_sort(mapping->ns, &script);
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
     bool ok = kw_command_keys(mapping->cmd, mapping->argv, mapping->argc, &keys) > 0
