@@ -9,7 +9,7 @@
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
-#include "module/server/client_list.h"
+#include "module/server/clients.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"

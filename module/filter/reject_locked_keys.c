@@ -14,7 +14,7 @@
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
 #include "module/server/catalog.h"
-#include "module/server/client_list.h"
+#include "module/server/clients.h"
 #include "module/txn/key_locks.h"
 #include "module/txn/rejection_numbers.h"
 

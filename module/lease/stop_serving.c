@@ -20,10 +20,10 @@
 #include "module/lib/slots.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
+#include "module/server/clients.h"
 #include "module/server/cluster_bus.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
-#include "module/server/pause.h"
 
 enum { DROP_AFTER_MS = 3000, RECHECK_MS = 1000 };
 

@@ -14,8 +14,8 @@
 #include "module/lib/slots.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
+#include "module/server/clients.h"
 #include "module/server/info.h"
-#include "module/server/pause.h"
 
 #define RECORD_PREFIX "keyway:{"
 

@@ -12,7 +12,7 @@
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/catalog.h"
-#include "module/server/pause.h"
+#include "module/server/clients.h"
 #include "module/txn/key_locks.h"
 
 typedef struct client client;

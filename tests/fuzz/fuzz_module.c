@@ -28,7 +28,7 @@
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
-#include "module/server/pause.h"
+#include "module/server/clients.h"
 #include "module/txn/key_locks.h"
 #include "module/txn/pending_commands.h"
 #include "module/txn/rejection_numbers.h"

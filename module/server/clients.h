@@ -1,6 +1,6 @@
 /* What the server's clients are doing, as far as the module API does not tell. */
-#ifndef KW_MODULE_SERVER_CLIENT_LIST_H
-#define KW_MODULE_SERVER_CLIENT_LIST_H
+#ifndef KW_MODULE_SERVER_CLIENTS_H
+#define KW_MODULE_SERVER_CLIENTS_H
 
 #include "module/server/api.h"
 
@@ -10,5 +10,17 @@ bool kw_client_list_may_have_multi(void);
 bool kw_client_is_migration_peer(rm_command *command, bool is_valkey);
 /* Returns true if the sender of the command in the filter is known to have logged in. */
 bool kw_client_has_logged_in(rm_command *command, bool has_sent_multi);
+
+/*
+ * Commands that a client pause has postponed. They have passed the filter, and the server runs them later without
+ * filtering them again, and without an event.
+ */
+
+/* Call it for each command that the filter sees while the server is paused. */
+void kw_pause_note_command(void);
+/* Call it once per iteration of the event loop. */
+void kw_pause_on_loop(void);
+/* Returns true if such commands may not have run yet. */
+bool kw_pause_has_postponed(void);
 
 #endif

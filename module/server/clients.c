@@ -1,5 +1,5 @@
-/* The parser of CLIENT LIST. */
-#include "module/server/client_list.h"
+/* Parses CLIENT LIST, infers whether a client has logged in, and tracks the commands that a pause has postponed. */
+#include "module/server/clients.h"
 
 #include <string.h>
 
@@ -44,4 +44,21 @@ bool kw_client_has_logged_in(rm_command *command, bool has_sent_multi) {
     rm_client_info client = {.version = 1};
     return !is_default ||
            (has_sent_multi && rm.GetClientInfoById(&client, id) == RM_OK && client.flags & RM_CLIENT_IN_MULTI);
+}
+
+/* The server has run all postponed commands two iterations of its event loop after the pause has ended. */
+enum { LOOPS_AFTER_PAUSE = 2 };
+
+static int loops_until_clear;
+
+void kw_pause_note_command(void) {
+    loops_until_clear = LOOPS_AFTER_PAUSE;
+}
+
+void kw_pause_on_loop(void) {
+    if (loops_until_clear) loops_until_clear = rm.AvoidReplicaTraffic() ? LOOPS_AFTER_PAUSE : loops_until_clear - 1;
+}
+
+bool kw_pause_has_postponed(void) {
+    return loops_until_clear > 0;
 }
