@@ -13,8 +13,8 @@
 #include "cluster/nodes/node_config.h"
 #include "cluster/nodes/releases.h"
 #include "cluster/nodes/restart_risk.h"
+#include "cluster/nodes/write_probe.h"
 #include "cluster/redis_reply.h"
-#include "lua/scripts/write_probe.h"
 
 enum {
     FULL_PERCENT = 90,

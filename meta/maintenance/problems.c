@@ -1,7 +1,7 @@
 /* Records, logs and describes the steps that Redis nodes keep rejecting. */
 
 #include "base/log.h"
-#include "lua/scripts/write_probe.h"
+#include "cluster/nodes/write_probe.h"
 #include "meta/maintenance/internal.h"
 
 static const struct {

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "lua/scripts/write_probe.h"
+#include "cluster/nodes/write_probe.h"
 #include "meta/maintenance/internal.h"
 #include "meta/state/proxy_record.h"
 #include "meta/state/state.h"

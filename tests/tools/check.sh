@@ -28,7 +28,7 @@ case $1 in
         assembled=$(mktemp -d)
         trap 'rm -rf "$assembled"' EXIT
         cmake -DLINT_DIR="$assembled" -P cmake/lua.cmake
-        luacheck "$assembled" cluster/nodes/access.lua --quiet --std lua51 --max-line-length 150 \
+        luacheck "$assembled" cluster/nodes/*.lua --quiet --std lua51 --max-line-length 150 \
             --ignore '113/PROXY_.*' --read-globals redis KEYS ARGV bit cmsgpack struct
         ;;
     shell)

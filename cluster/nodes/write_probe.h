@@ -2,8 +2,8 @@
  * Commands that test whether a primary accepts writes and can run scripts with keys. They change no data, so they
  * publish no keyspace event and are not replicated. No I/O; thread-safe.
  */
-#ifndef KW_LUA_SCRIPTS_WRITE_PROBE_H
-#define KW_LUA_SCRIPTS_WRITE_PROBE_H
+#ifndef KW_CLUSTER_NODES_WRITE_PROBE_H
+#define KW_CLUSTER_NODES_WRITE_PROBE_H
 
 #include <stdbool.h>
 
@@ -15,6 +15,8 @@ enum { KW_SCRIPT_PROBE_ARGS = 4, KW_WRITE_PROBE_ARGS = 4, KW_USER_PROBE_ARGS = 6
 #define KW_WRITE_PROBE_UNSAVED "IOERR it cannot update its lease file"
 /* The prefix that turns a denial in the reply to `user_argv` into an error. Its argument is the user's name. */
 #define KW_USER_PROBE_DENIED "NOPERM for the proxies' user '%s': "
+
+extern const char kw_probe_script[]; /* script_probe.lua */
 
 /* The arguments point into the struct, so do not copy it. */
 struct kw_script_probe {

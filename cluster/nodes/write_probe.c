@@ -1,5 +1,5 @@
 /* Builds the probes and classifies their errors. */
-#include "lua/scripts/write_probe.h"
+#include "cluster/nodes/write_probe.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -7,11 +7,10 @@
 #include "base/base.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
-#include "lua/scripts/embedded.h"
 
 void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot, const char *user) {
     *probe = (struct kw_script_probe){
-        .argv = {"EVAL", kw_lua_checks_probe, "1", probe->key},
+        .argv = {"EVAL", kw_probe_script, "1", probe->key},
         /* An empty range passes every check that a write must pass, and neither creates nor changes the key. */
         .write_argv = {"SETRANGE", probe->key, "0", ""},
         .user_argv = {"ACL", "DRYRUN", user, "SET", probe->key, ""},
