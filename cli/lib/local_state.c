@@ -27,6 +27,7 @@
 #include "base/error.h"
 #include "base/file.h"
 #include "base/str.h"
+#include "cli/lib/report.h"
 
 #define STATE_NAME  "local.state"
 #define STATE_MAGIC "keyway-local 1"
@@ -64,15 +65,10 @@ static void boot_id_read(char id[BOOT_ID_LEN + 1]) {
 /* Parses "PORT PID START". */
 static bool process_parse(const char *text, uint16_t *port, struct kw_process *process) {
     unsigned value;
-    int pid;
-    uint64_t start;
     char rest;
-    if (sscanf(text, "%u %d %" SCNu64 "%c", &value, &pid, &start, &rest) != 3) return false;
-    if (value == 0 || value > UINT16_MAX || pid < 0) return false;
+    if (sscanf(text, "%u %d %" SCNu64 "%c", &value, &process->pid, &process->start, &rest) != 3) return false;
     *port = (uint16_t)value;
-    process->pid = pid;
-    process->start = start;
-    return true;
+    return value > 0 && value <= UINT16_MAX && process->pid >= 0;
 }
 
 /* Parses "COUNT FORMED". */
@@ -170,25 +166,22 @@ int kw_cli_local_state_load(struct kw_cli_local_state *state) {
     return 0;
 }
 
+static void process_print(struct kw_str *out, const char *kind, unsigned port, const struct kw_process *process) {
+    kw_str_printf(out, "%s %u %d %" PRIu64 "\n", kind, port, (int)process->pid, process->start);
+}
+
 static void state_print(const struct kw_cli_local_state *state, struct kw_str *out) {
     char boot[BOOT_ID_LEN + 1];
     boot_id_read(boot);
     kw_str_printf(out, STATE_MAGIC "\nboot %s\nserver %s\nlayout %u %u\nformed %d\n", boot, state->server,
                   state->shards, state->replicas, state->formed);
-    kw_str_printf(out, "proxy %u %d %" PRIu64 "\n", (unsigned)state->proxy_port, (int)state->proxy.pid,
-                  state->proxy.start);
+    process_print(out, "proxy", state->proxy_port, &state->proxy);
     if (state->cluster_port != 0) kw_str_printf(out, "cluster-port %u\n", (unsigned)state->cluster_port);
     kw_str_printf(out, "metadata %u %d\n", state->meta_count, state->meta_formed);
-    for (unsigned i = 0; i < state->meta_count; i++) {
-        const struct kw_cli_local_node *meta = &state->metas[i];
-        kw_str_printf(out, "meta %u %d %" PRIu64 "\n", (unsigned)meta->port, (int)meta->process.pid,
-                      meta->process.start);
-    }
-    for (unsigned i = 0; i < state->node_count; i++) {
-        const struct kw_cli_local_node *node = &state->nodes[i];
-        kw_str_printf(out, "node %u %d %" PRIu64 "\n", (unsigned)node->port, (int)node->process.pid,
-                      node->process.start);
-    }
+    for (unsigned i = 0; i < state->meta_count; i++)
+        process_print(out, "meta", state->metas[i].port, &state->metas[i].process);
+    for (unsigned i = 0; i < state->node_count; i++)
+        process_print(out, "node", state->nodes[i].port, &state->nodes[i].process);
 }
 
 int kw_cli_local_state_save(const struct kw_cli_local_state *state) {
@@ -197,9 +190,8 @@ int kw_cli_local_state_save(const struct kw_cli_local_state *state) {
     struct kw_str text = {0};
     state_print(state, &text);
     int rc = kw_file_replace(AT_FDCWD, kw_cli_local_path(state, STATE_NAME), text.data, text.len, &options);
-    int saved = errno;
+    if (rc != 0) kw_report_error("Cannot write the state file in %s: %s.", state->dir, strerror(errno));
     kw_str_deinit(&text);
-    errno = saved;
     return rc;
 }
 

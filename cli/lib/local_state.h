@@ -47,7 +47,7 @@ struct kw_cli_local_state {
  */
 int kw_cli_local_state_load(struct kw_cli_local_state *state);
 
-/* Replaces the file atomically. Returns 0, or KW_EIO with errno set. */
+/* Replaces the file atomically. Returns 0, or KW_EIO after reporting it. */
 int kw_cli_local_state_save(const struct kw_cli_local_state *state);
 
 /* Clears all recorded PIDs. */

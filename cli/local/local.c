@@ -83,9 +83,8 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
     if (started->nodes + started->metas == 0 && !started->proxy) {
         (void)printf("Already running in %s.\n", state->dir);
     } else {
-        const char *base = strrchr(state->server, '/');
         (void)printf("Running in %s: %u of %u nodes started (%s), ", state->dir, started->nodes, state->node_count,
-                     base != NULL ? base + 1 : state->server);
+                     strrchr(state->server, '/') + 1);
         if (state->meta_count > 0) (void)printf("%u of %u metadata nodes, ", started->metas, state->meta_count);
         (void)printf("proxy %s.\n", started->proxy ? "started" : "already running");
     }
@@ -138,12 +137,8 @@ static int cluster_up(struct kw_cli_local_state *state, const struct kw_cli_loca
     uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
     uint64_t since_ms = 0; /* for a proxy that was already running, any registration counts */
     struct started started = {.proxy = !kw_process_alive(&state->proxy)};
-    if (started.proxy && !kw_port_is_free(state->proxy_port)) {
-        kw_report_error("Port %u is in use by another process. Choose another port with --port.",
-                        (unsigned)state->proxy_port);
-        return KW_ELIMIT;
-    }
-    int rc = kw_cli_local_metas_check(state); /* before starting anything */
+    int rc = started.proxy ? kw_cli_local_proxy_check_port(state) : 0;
+    if (rc == 0) rc = kw_cli_local_metas_check(state); /* before starting anything */
     if (rc == 0) rc = start_backends(state, &started, deadline_ms);
     if (rc == 0) rc = start_spares(state, options->spares, &started, deadline_ms);
     if (rc == 0 && started.proxy) {
@@ -193,28 +188,6 @@ static int data_remove(const struct kw_cli_local_state *state) {
     return 0;
 }
 
-static int stop(struct kw_cli_local_state *state) {
-    unsigned stopped;
-    unsigned killed;
-    int rc = kw_cli_local_stop_all(state, &stopped, &killed);
-    if (rc != 0) {
-        kw_report_error(
-            "Some processes in %s did not exit, even after SIGKILL. Run `keyway-cli local status` to list them.",
-            state->dir);
-        return rc;
-    }
-    kw_cli_local_state_clear_pids(state);
-    rc = kw_cli_local_record(state);
-    if (rc != 0) return rc;
-    if (stopped == 0)
-        (void)printf("Nothing was running in %s.\n", state->dir);
-    else
-        (void)printf("Stopped %u process%s in %s", stopped, stopped == 1 ? "" : "es", state->dir);
-    if (killed > 0) (void)printf(" (%u required SIGKILL)", killed);
-    if (stopped > 0) (void)printf(".\n");
-    return 0;
-}
-
 static int local_down(const struct kw_cli_local_options *options) {
     struct kw_cli_local_state state;
     if (realpath(options->dir, state.dir) == NULL) {
@@ -234,7 +207,7 @@ static int local_down(const struct kw_cli_local_options *options) {
     if (rc == KW_EUNKNOWN)
         kw_report_error("Cannot read the state file in %s: the file is corrupt or was not written by keyway-cli.",
                         state.dir);
-    if (rc == 0) rc = stop(&state);
+    if (rc == 0) rc = kw_cli_local_stop_all(&state);
     if (rc == 0 && options->wipe) {
         rc = data_remove(&state);
         if (rc == 0)

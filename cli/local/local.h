@@ -78,9 +78,6 @@ struct kw_cli_local_view {
     struct kw_slot_set slots;
 };
 
-/* Connects to a local port, and logs in if KEYWAY_CLUSTER_PASSWORD is set. Reports no errors. */
-redisContext *kw_cli_local_node_open(uint16_t port, unsigned timeout_ms);
-
 /* Returns true if the node is healthy, and is either a spare or sees a healthy cluster. */
 bool kw_cli_local_view_settled(const struct kw_cli_local_view *view);
 
@@ -138,6 +135,9 @@ int kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_
 
 /* ---- proxy.c */
 
+/* Checks that the proxy's port is free. Returns 0 or KW_ELIMIT. */
+int kw_cli_local_proxy_check_port(const struct kw_cli_local_state *state);
+
 /* Records the proxy in the state file and starts it. `bind` is as in struct kw_cli_local_options. */
 int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
                              const char *bind);
@@ -154,9 +154,6 @@ int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, u
 
 /* ---- run.c */
 
-/* Like kw_cli_local_state_save, but reports errors. */
-int kw_cli_local_record(const struct kw_cli_local_state *state);
-
 /* Like kw_cli_local_state_load, but reports every error except KW_EUNKNOWN. */
 int kw_cli_local_load(struct kw_cli_local_state *state);
 
@@ -169,9 +166,12 @@ int kw_cli_local_program(const char *name, char path[PATH_MAX]);
 /* Finds keyway.so next to this program or in the installed library directory. Otherwise, warns and clears `path`. */
 void kw_cli_local_find_module(char path[PATH_MAX]);
 
-/* Starts argv[0] in `cwd` with its output in `log_path`. Before exec, stores it in `process` and saves `state`. */
+/*
+ * Starts argv[0] in `cwd`. Before exec, stores it in `process` and saves `state`. The child has its own session, reads
+ * /dev/null, appends its output to the file `log` in `cwd`, and inherits no other descriptors.
+ */
 int kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *process, char *const argv[], const char *cwd,
-                     const char *log_path);
+                     const char *log);
 
 /* Atomically writes a file with mode 0600. Returns 0 or KW_EIO. */
 int kw_cli_local_private_write(const char *path, const char *text, size_t len);
@@ -182,10 +182,7 @@ int kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what);
 /* Deletes the directories of the Redis and metadata nodes. Returns 0, or KW_EIO with errno set, unreported. */
 int kw_cli_local_nodes_remove(const struct kw_cli_local_state *state);
 
-/*
- * Stops all processes with SIGTERM, then SIGKILL, and counts them in *stopped and *killed. Returns 0, or KW_ETIMEOUT,
- * which is not reported.
- */
-int kw_cli_local_stop_all(const struct kw_cli_local_state *state, unsigned *stopped, unsigned *killed);
+/* Stops all processes with SIGTERM, then SIGKILL. Saves the state, and prints how many there were. */
+int kw_cli_local_stop_all(struct kw_cli_local_state *state);
 
 #endif

@@ -81,18 +81,15 @@ static int conf_write(const struct kw_cli_local_state *state, unsigned index) {
 
 static int meta_start(struct kw_cli_local_state *state, unsigned index, char *program) {
     char dir[PATH_MAX + 256];
-    char log[PATH_MAX + 256];
-    char conf[] = "meta.conf";
-    char *argv[] = {program, conf, NULL};
+    char *argv[] = {program, "meta.conf", NULL};
     (void)snprintf(dir, sizeof(dir), "%s", kw_cli_local_meta_path(state, index, ""));
-    (void)snprintf(log, sizeof(log), "%s", kw_cli_local_meta_path(state, index, LOG));
     if ((mkdir(dir, 0700) != 0 && errno != EEXIST) ||
         (mkdir(kw_cli_local_meta_path(state, index, "data"), 0700) != 0 && errno != EEXIST)) {
         kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
         return KW_EIO;
     }
     int rc = conf_write(state, index);
-    return rc == 0 ? kw_cli_local_run(state, &state->metas[index].process, argv, dir, log) : rc;
+    return rc == 0 ? kw_cli_local_run(state, &state->metas[index].process, argv, dir, LOG) : rc;
 }
 
 /* Returns true if the node is not running and has not lost its data. */
@@ -234,13 +231,14 @@ int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_
     }
     /* A removed node exits as soon as it finds that out. */
     for (unsigned i = 0; i < state->meta_count; i++) {
-        if ((poll.members & bit_of(i)) == 0 && kw_process_wait_gone(&state->metas[i].process, 1, REMOVED_EXIT_MS) == 0)
+        if ((poll.members & bit_of(i)) == 0 &&
+            kw_process_wait_gone(&state->metas[i].process, kw_clock_ms() + REMOVED_EXIT_MS))
             poll.exited |= bit_of(i);
     }
     (void)report_exits(state, poll.exited, 0);
     if (state->meta_formed) return 0;
     state->meta_formed = true;
-    return kw_cli_local_record(state);
+    return kw_cli_local_state_save(state);
 }
 
 /* ---- The attached cluster */

@@ -82,11 +82,7 @@ static int node_table_repair(const char *path) {
 }
 
 static int node_start(struct kw_cli_local_state *state, unsigned index, unsigned version) {
-    struct kw_cli_local_node *node = &state->nodes[index];
-    char dir[PATH_MAX + 256];
-    char log[PATH_MAX + 256];
-    (void)snprintf(dir, sizeof(dir), "%s", kw_cli_local_node_path(state, index, ""));
-    (void)snprintf(log, sizeof(log), "%s", kw_cli_local_node_path(state, index, "node.log"));
+    const char *dir = kw_cli_local_node_path(state, index, "");
     if (mkdir(dir, 0755) != 0 && errno != EEXIST) {
         kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
         return KW_EIO;
@@ -95,7 +91,8 @@ static int node_start(struct kw_cli_local_state *state, unsigned index, unsigned
     if (node_table_repair(kw_cli_local_node_path(state, index, "nodes.conf")) != 0) return KW_EIO;
 
     char *argv[] = {state->server, "node.conf", NULL};
-    return kw_cli_local_run(state, &node->process, argv, dir, log);
+    return kw_cli_local_run(state, &state->nodes[index].process, argv, kw_cli_local_node_path(state, index, ""),
+                            "node.log");
 }
 
 int kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started) {
@@ -123,11 +120,6 @@ unsigned kw_cli_local_nodes_alive(const struct kw_cli_local_state *state) {
 }
 
 /* ---- Views */
-
-redisContext *kw_cli_local_node_open(uint16_t port, unsigned timeout_ms) {
-    struct kw_cli_login login = kw_cli_node_settings_login();
-    return kw_cli_link_open_local(port, &login, timeout_ms);
-}
 
 /* Returns the reply, which the caller frees. Records an error reply in the view. */
 static redisReply *query(redisContext *link, struct kw_cli_local_view *view, const char *command) {
@@ -166,7 +158,8 @@ static void view_read(struct kw_cli_local_view *view, uint16_t port, struct kw_s
     redisReply *replies[QUERIES];
     bool complete = true;
     *view = (struct kw_cli_local_view){0};
-    redisContext *link = kw_cli_local_node_open(port, VIEW_TIMEOUT_MS);
+    struct kw_cli_login login = kw_cli_node_settings_login();
+    redisContext *link = kw_cli_link_open_local(port, &login, VIEW_TIMEOUT_MS);
     freeReplyObject(query(link, view, "PING"));
     for (size_t i = 0; i < QUERIES; i++) {
         replies[i] = query(link, view, commands[i]);
@@ -252,7 +245,7 @@ int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
     for (unsigned i = 0; i < state->node_count; i++) seeds[i] = (struct kw_seed){"127.0.0.1", state->nodes[i].port};
     state->formed = kw_cli_form_cluster(&nodes, state->shards, FORM_TIMEOUT_MS, deadline_ms);
     kw_free(seeds);
-    if (state->formed) return kw_cli_local_record(state);
+    if (state->formed) return kw_cli_local_state_save(state);
     for (unsigned i = 0; i < state->node_count; i++) (void)check_alive(state, i);
     return KW_EPROTOCOL;
 }

@@ -140,7 +140,7 @@ int kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count) {
     }
     state->node_count += count;
     int rc = ports_assign(state, state->nodes + state->node_count - count, count, "spare nodes");
-    return rc == 0 ? kw_cli_local_record(state) : rc;
+    return rc == 0 ? kw_cli_local_state_save(state) : rc;
 }
 
 static int proxy_port_choose(struct kw_cli_local_state *state, uint16_t wanted) {
@@ -165,7 +165,7 @@ static int create_state(struct kw_cli_local_state *state, const struct kw_cli_lo
     if (rc == 0) rc = proxy_port_choose(state, (uint16_t)options->port);
     if (rc == 0) rc = ports_assign(state, state->nodes, state->node_count, "Redis nodes");
     if (rc == 0) rc = meta_ports_choose(state);
-    return rc == 0 ? kw_cli_local_record(state) : rc;
+    return rc == 0 ? kw_cli_local_state_save(state) : rc;
 }
 
 /* Changes the port of a stopped proxy. Returns 0, or KW_EINVALID after reporting it. */
@@ -193,7 +193,7 @@ static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local
     if (state->meta_count > 0) {
         if (!options->meta_given || options->meta == state->meta_count) return 0;
         kw_report_error("The cluster in %s was created with %u metadata node%s. Omit --meta to start it. " START_OVER,
-                        state->dir, state->meta_count, state->meta_count == 1 ? "" : "s");
+                        state->dir, state->meta_count, KW_CLI_PLURAL(state->meta_count));
         return KW_EINVALID;
     }
     if (!options->meta_given || options->meta == 0) return 0;
@@ -206,7 +206,7 @@ static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local
     state->meta_count = options->meta;
     (void)printf("This cluster has no metadata nodes. Adding %u.\n", options->meta);
     int rc = meta_ports_choose(state);
-    return rc == 0 ? kw_cli_local_record(state) : rc;
+    return rc == 0 ? kw_cli_local_state_save(state) : rc;
 }
 
 /* Validates the options against the saved state. Returns 0 or an error that was reported. */

@@ -83,24 +83,24 @@ static void cluster_port_choose(struct kw_cli_local_state *state) {
     state->cluster_port = free ? (uint16_t)wanted : kw_port_find_any();
 }
 
+int kw_cli_local_proxy_check_port(const struct kw_cli_local_state *state) {
+    if (kw_port_is_free(state->proxy_port)) return 0;
+    kw_report_error("Port %u is in use by another process. Choose another port with --port.",
+                    (unsigned)state->proxy_port);
+    return KW_ELIMIT;
+}
+
 int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
                              const char *bind) {
     KW_ASSERT(survey->count == state->node_count);
     char path[PATH_MAX];
-    char log[PATH_MAX + 256];
-    char conf[] = CONF_NAME;
-    char *argv[] = {path, conf, NULL};
+    char *argv[] = {path, CONF_NAME, NULL};
     int rc = kw_cli_local_program(PROXY_NAME, path);
+    if (rc == 0) rc = kw_cli_local_proxy_check_port(state);
     if (rc != 0) return rc;
-    if (!kw_port_is_free(state->proxy_port)) {
-        kw_report_error("Port %u is in use by another process. Choose another port with --port.",
-                        (unsigned)state->proxy_port);
-        return KW_ELIMIT;
-    }
     cluster_port_choose(state);
     rc = conf_write(state, survey, bind);
-    (void)snprintf(log, sizeof(log), "%s", kw_cli_local_path(state, LOG_NAME));
-    return rc == 0 ? kw_cli_local_run(state, &state->proxy, argv, state->dir, log) : rc;
+    return rc == 0 ? kw_cli_local_run(state, &state->proxy, argv, state->dir, LOG_NAME) : rc;
 }
 
 redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms) {
@@ -147,27 +147,18 @@ int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struct
     }
 }
 
-/*
- * Returns true if the reply to `command` contains `text`. For an array, checks the last element. Closes `link`,
- * which may be NULL.
- */
-static bool reply_contains(redisContext *link, const char *command, const char *text) {
-    if (link == NULL) return false;
-    redisReply *reply = kw_cli_link_command(link, command);
-    size_t count = kw_redis_len(reply);
-    bool found = strstr(kw_redis_string(count > 0 ? reply->element[count - 1] : reply), text) != NULL;
-    freeReplyObject(reply);
-    redisFree(link);
-    return found;
-}
-
-static bool proxy_reports(const struct kw_cli_local_state *state, const char *command, const char *text) {
-    return reply_contains(kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS), command, text);
+static bool accepts_cross_slot_writes(const struct kw_cli_local_state *state) {
+    redisContext *proxy = kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS);
+    redisReply *info = kw_cli_link_command(proxy, "INFO metadata");
+    bool accepts = strstr(kw_redis_string(info), "meta_cross_slot_writes:enabled") != NULL;
+    freeReplyObject(info);
+    redisFree(proxy);
+    return accepts;
 }
 
 int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     if (state->meta_count == 0) return 0;
-    while (!proxy_reports(state, "INFO metadata", "meta_cross_slot_writes:enabled")) {
+    while (!accepts_cross_slot_writes(state)) {
         if (kw_clock_ms() >= deadline_ms) {
             kw_report_error("Timed out waiting for the proxy to receive the slot map. Run `keyway-cli "
                             "status --dir %s` for the reason.",

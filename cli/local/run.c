@@ -10,9 +10,11 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/base.h"
+#include "base/clock.h"
 #include "base/error.h"
 #include "base/file.h"
 #include "cli/lib/dry_run.h"
@@ -20,12 +22,6 @@
 #include "cli/local/local.h"
 
 enum { STOP_TERM_MS = 15000, STOP_KILL_MS = 5000 };
-
-int kw_cli_local_record(const struct kw_cli_local_state *state) {
-    int rc = kw_cli_local_state_save(state);
-    if (rc != 0) kw_report_error("Cannot write the state file in %s: %s.", state->dir, strerror(errno));
-    return rc;
-}
 
 int kw_cli_local_load(struct kw_cli_local_state *state) {
     int rc = kw_cli_local_state_load(state);
@@ -80,24 +76,74 @@ int kw_cli_local_program(const char *name, char path[PATH_MAX]) {
     return KW_EUNKNOWN;
 }
 
+/* Redirects the child's I/O, waits to be released, and execs. Uses only async-signal-safe calls. */
+KW_NORETURN static void child_run(char *const argv[], const char *cwd, const char *log, int go_fd, int error_fd) {
+    char byte;
+    int failure = 0;
+    (void)setsid();
+    int null_fd = open("/dev/null", O_RDONLY);
+    int log_fd = chdir(cwd) == 0 ? open(log, O_WRONLY | O_CREAT | O_APPEND, 0644) : -1;
+    if (null_fd < 0 || log_fd < 0 || dup2(null_fd, 0) < 0 || dup2(log_fd, 1) < 0 || dup2(log_fd, 2) < 0) {
+        failure = errno;
+    }
+    ssize_t got;
+    do {
+        got = read(go_fd, &byte, 1);
+    } while (got < 0 && errno == EINTR);
+    if (got != 1) _exit(0);
+
+    if (failure == 0) {
+        sigset_t none;
+        sigemptyset(&none);
+        (void)sigprocmask(SIG_SETMASK, &none, NULL);
+        int keep = 3;
+        if (error_fd != keep) {
+            (void)dup3(error_fd, keep, O_CLOEXEC);
+            error_fd = keep;
+        }
+        (void)close_range((unsigned)keep + 1, ~0U, 0);
+        (void)execv(argv[0], argv);
+        failure = errno;
+    }
+    (void)!write(error_fd, &failure, sizeof(failure));
+    _exit(127);
+}
+
+/* Lets the child exec. `error_fd` yields its errno if that fails, or end of file. */
+static bool child_release(const char *program, int go_fd, int error_fd) {
+    int failure = 0;
+    if (write(go_fd, "g", 1) != 1)
+        failure = errno;
+    else if (read(error_fd, &failure, sizeof(failure)) != (ssize_t)sizeof(failure))
+        failure = 0;
+    if (failure != 0) kw_report_error("Cannot run %s: %s.", program, strerror(failure));
+    return failure == 0;
+}
+
+/*
+ * The child waits between fork and exec until its PID and start time are saved. If this process is killed in between,
+ * the child reads end of file and exits, so no untracked process remains.
+ */
 int kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *process, char *const argv[], const char *cwd,
-                     const char *log_path) {
+                     const char *log) {
     KW_ASSERT(!kw_cli_is_dry_run());
-    struct kw_process_pending pending;
-    if (kw_process_prepare(&pending, argv, cwd, log_path) != 0) {
-        kw_report_error("Cannot start a process: %s.", strerror(errno));
-        return KW_EIO;
+    KW_ASSERT(argv[0][0] == '/'); /* the child changes its directory first */
+    int go[2] = {-1, -1}, report[2] = {-1, -1};
+    pid_t pid = pipe2(go, O_CLOEXEC) == 0 && pipe2(report, O_CLOEXEC) == 0 ? fork() : -1;
+    if (pid == 0) {
+        close(go[1]);
+        close(report[0]);
+        child_run(argv, cwd, log, go[0], report[1]);
     }
-    *process = pending.process;
-    if (kw_cli_local_record(state) != 0) {
-        kw_process_abandon(&pending);
-        return KW_EIO;
-    }
-    if (kw_process_release(&pending) != 0) {
-        kw_report_error("Cannot run %s: %s.", argv[0], strerror(errno));
-        return KW_EIO;
-    }
-    return 0;
+    bool forked = pid > 0 && kw_process_identify(process, pid);
+    if (!forked) kw_report_error("Cannot start a process: %s.", strerror(pid < 0 ? errno : ESRCH));
+    close(go[0]);
+    close(report[1]);
+    bool running = forked && kw_cli_local_state_save(state) == 0 && child_release(argv[0], go[1], report[0]);
+    close(go[1]);
+    close(report[0]);
+    if (pid > 0 && !running) (void)waitpid(pid, NULL, 0);
+    return running ? 0 : KW_EIO;
 }
 
 int kw_cli_local_private_write(const char *path, const char *text, size_t len) {
@@ -131,35 +177,52 @@ int kw_cli_local_nodes_remove(const struct kw_cli_local_state *state) {
 }
 
 /* Also sends SIGCONT, because a suspended process does not handle SIGTERM. */
-static unsigned signal_all(const struct kw_process *processes, unsigned count, int sig) {
+static unsigned signal_all(const struct kw_cli_local_node *nodes, unsigned count, int sig) {
     unsigned sent = 0;
     for (unsigned i = 0; i < count; i++) {
-        if (!kw_process_signal(&processes[i], sig)) continue;
-        (void)kw_process_signal(&processes[i], SIGCONT);
+        if (!kw_process_signal(&nodes[i].process, sig)) continue;
+        (void)kw_process_signal(&nodes[i].process, SIGCONT);
         sent++;
     }
     return sent;
 }
 
-static int stop_processes(const struct kw_process *processes, unsigned count, int sig, unsigned *stopped,
-                          unsigned *killed) {
-    *stopped += signal_all(processes, count, sig);
-    if (kw_process_wait_gone(processes, count, STOP_TERM_MS) == 0) return 0;
-    *killed += signal_all(processes, count, SIGKILL);
-    return kw_process_wait_gone(processes, count, STOP_KILL_MS);
+static bool wait_all_gone(const struct kw_cli_local_node *nodes, unsigned count, uint64_t timeout_ms) {
+    uint64_t deadline_ms = kw_clock_ms() + timeout_ms;
+    bool gone = true;
+    for (unsigned i = 0; i < count && gone; i++) gone = kw_process_wait_gone(&nodes[i].process, deadline_ms);
+    return gone;
 }
 
-int kw_cli_local_stop_all(const struct kw_cli_local_state *state, unsigned *stopped, unsigned *killed) {
-    struct kw_process nodes[KW_CLI_LOCAL_NODES_MAX];
-    struct kw_process metas[KW_CLI_LOCAL_META_MAX];
-    for (unsigned i = 0; i < state->node_count; i++) nodes[i] = state->nodes[i].process;
-    for (unsigned i = 0; i < state->meta_count; i++) metas[i] = state->metas[i].process;
+/* Sends `sig`, and then SIGKILL. Adds the processes that received them to *stopped and *killed. */
+static bool stop_nodes(const struct kw_cli_local_node *nodes, unsigned count, int sig, unsigned *stopped,
+                       unsigned *killed) {
+    *stopped += signal_all(nodes, count, sig);
+    if (wait_all_gone(nodes, count, STOP_TERM_MS)) return true;
+    *killed += signal_all(nodes, count, SIGKILL);
+    return wait_all_gone(nodes, count, STOP_KILL_MS);
+}
 
+int kw_cli_local_stop_all(struct kw_cli_local_state *state) {
+    const struct kw_cli_local_node proxy = {state->proxy_port, state->proxy};
+    unsigned stopped = 0, killed = 0;
     /* Stop each tier before the one that it monitors, so that none of them logs a failure. */
-    *stopped = 0;
-    *killed = 0;
-    int rc = stop_processes(&state->proxy, 1, SIGINT, stopped, killed); /* SIGTERM waits for open transactions */
-    if (rc == 0) rc = stop_processes(metas, state->meta_count, SIGTERM, stopped, killed);
-    if (rc == 0) rc = stop_processes(nodes, state->node_count, SIGTERM, stopped, killed);
-    return rc;
+    if (!stop_nodes(&proxy, 1, SIGINT, &stopped, &killed) || /* SIGTERM waits for open transactions */
+        !stop_nodes(state->metas, state->meta_count, SIGTERM, &stopped, &killed) ||
+        !stop_nodes(state->nodes, state->node_count, SIGTERM, &stopped, &killed)) {
+        kw_report_error(
+            "Some processes in %s did not exit, even after SIGKILL. Run `keyway-cli local status` to list them.",
+            state->dir);
+        return KW_ETIMEOUT;
+    }
+    kw_cli_local_state_clear_pids(state);
+    int rc = kw_cli_local_state_save(state);
+    if (rc != 0) return rc;
+    if (stopped == 0)
+        (void)printf("Nothing was running in %s.\n", state->dir);
+    else
+        (void)printf("Stopped %u process%s in %s", stopped, stopped == 1 ? "" : "es", state->dir);
+    if (killed > 0) (void)printf(" (%u required SIGKILL)", killed);
+    if (stopped > 0) (void)printf(".\n");
+    return 0;
 }

@@ -18,12 +18,9 @@
 enum { PING_TIMEOUT_MS = 1000 };
 
 struct status {
-    struct kw_cli_local_state state;
+    struct kw_cli_local_state state;   /* a process that is not running has PID 0 */
     struct kw_cli_local_survey survey; /* owned */
-    bool alive[KW_CLI_LOCAL_NODES_MAX];
     struct kw_cli_meta_view metas[KW_CLI_LOCAL_META_MAX];
-    bool meta_alive[KW_CLI_LOCAL_META_MAX];
-    bool proxy_alive;
     bool proxy_answers;
     char proxy_error[256]; /* its error reply to PING, or "" */
     bool running;          /* at least one process is running */
@@ -52,14 +49,20 @@ static bool meta_settled(const struct kw_cli_meta_view *view) {
     return view->reachable && view->leader != 0 && view->attached && !view->impaired;
 }
 
+/* Returns true if the process is running. Otherwise, clears its PID. */
+static bool check_alive(struct status *status, struct kw_process *process) {
+    if (!kw_process_alive(process)) process->pid = 0;
+    status->running = status->running || process->pid != 0;
+    return process->pid != 0;
+}
+
 static void metas_read(struct status *status) {
-    const struct kw_cli_local_state *state = &status->state;
+    struct kw_cli_local_state *state = &status->state;
     char secret[KW_CLI_SECRET_MAX] = "";
     if (state->meta_count > 0) (void)kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
     for (unsigned i = 0; i < state->meta_count; i++) {
-        status->meta_alive[i] = kw_process_alive(&state->metas[i].process);
-        if (status->meta_alive[i]) kw_cli_local_meta_view_read(&status->metas[i], state->metas[i].port, secret);
-        status->running = status->running || status->meta_alive[i];
+        if (check_alive(status, &state->metas[i].process))
+            kw_cli_local_meta_view_read(&status->metas[i], state->metas[i].port, secret);
         status->healthy = status->healthy && meta_settled(&status->metas[i]);
     }
 }
@@ -77,16 +80,13 @@ static unsigned count_unavailable_slots(const struct status *status) {
 }
 
 static void status_read(struct status *status) {
-    const struct kw_cli_local_state *state = &status->state;
+    struct kw_cli_local_state *state = &status->state;
     kw_cli_local_survey_read(&status->survey, state);
-    status->proxy_alive = kw_process_alive(&state->proxy);
-    status->proxy_answers =
-        status->proxy_alive && proxy_answers(state->proxy_port, status->proxy_error, sizeof(status->proxy_error));
-    status->running = status->proxy_alive;
+    status->proxy_answers = check_alive(status, &state->proxy) &&
+                            proxy_answers(state->proxy_port, status->proxy_error, sizeof(status->proxy_error));
     status->healthy = status->proxy_answers && status->proxy_error[0] == '\0' && state->formed;
     for (unsigned i = 0; i < state->node_count; i++) {
-        status->alive[i] = kw_process_alive(&state->nodes[i].process);
-        status->running = status->running || status->alive[i];
+        (void)check_alive(status, &state->nodes[i].process);
         status->healthy = status->healthy && kw_cli_local_view_settled(&status->survey.views[i]);
     }
     metas_read(status);
@@ -95,7 +95,7 @@ static void status_read(struct status *status) {
 
 static const char *node_state_name(const struct status *status, unsigned index) {
     const struct kw_cli_local_view *view = &status->survey.views[index];
-    if (!status->alive[index]) return "down";
+    if (status->state.nodes[index].process.pid == 0) return "down";
     if (view->loading) return "loading";
     if (view->error[0] != '\0') return error_code(view->error);
     if (!view->reachable) return "silent";
@@ -108,13 +108,13 @@ static const char *role_name(const struct kw_cli_local_view *view) {
 }
 
 static const char *proxy_state_name(const struct status *status) {
-    if (!status->proxy_answers) return status->proxy_alive ? "silent" : "down";
+    if (!status->proxy_answers) return status->state.proxy.pid != 0 ? "silent" : "down";
     return status->proxy_error[0] != '\0' ? error_code(status->proxy_error) : "ok";
 }
 
 static const char *meta_state_name(const struct status *status, unsigned index) {
     const struct kw_cli_meta_view *view = &status->metas[index];
-    if (!status->meta_alive[index]) return "down";
+    if (status->state.metas[index].process.pid == 0) return "down";
     if (strspn(view->error, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") > 1) return error_code(view->error);
     if (!view->reachable) return "silent";
     if (view->impaired && view->leader != 0) return "impaired";
@@ -149,8 +149,9 @@ static const char *slots_text(const struct kw_cli_local_view *view, const char *
 }
 
 /* Prints the first three columns of a row. */
-static void print_process(const char *role, uint16_t port, bool alive, pid_t pid) {
-    (void)printf(alive ? "%-9s 127.0.0.1:%-6u %-8d " : "%-9s 127.0.0.1:%-6u -        ", role, (unsigned)port, (int)pid);
+static void print_process(const char *role, uint16_t port, pid_t pid) {
+    (void)printf(pid != 0 ? "%-9s 127.0.0.1:%-6u %-8d " : "%-9s 127.0.0.1:%-6u -        ", role, (unsigned)port,
+                 (int)pid);
 }
 
 static void node_row_print(const struct status *status, unsigned index) {
@@ -163,7 +164,7 @@ static void node_row_print(const struct status *status, unsigned index) {
                        view->link_up ? "up" : "down");
     else if (known)
         (void)snprintf(detail, sizeof(detail), "%u replica%s", view->replica_count, KW_CLI_PLURAL(view->replica_count));
-    print_process(role_name(view), node->port, status->alive[index], node->process.pid);
+    print_process(role_name(view), node->port, node->process.pid);
     (void)printf("%-12s %-22s %-12lld %s\n", state_label(node_state_name(status, index)), detail, view->offset,
                  slots_text(view, "-"));
     if (view->error[0] != '\0') (void)printf("%-9s %s\n", "", view->error);
@@ -174,7 +175,7 @@ static void meta_row_print(const struct status *status, unsigned index) {
     const struct kw_cli_local_node *meta = &status->state.metas[index];
     char detail[48] = "-";
     if (view->reachable) (void)snprintf(detail, sizeof(detail), "%s, term %lld", view->role, view->term);
-    print_process("metadata", meta->port, status->meta_alive[index], meta->process.pid);
+    print_process("metadata", meta->port, meta->process.pid);
     (void)printf(view->reachable ? "%-12s %-22s %lld\n" : "%-12s %-22s -\n",
                  state_label(meta_state_name(status, index)), detail, view->applied_index);
 }
@@ -188,22 +189,22 @@ static void table_print(const struct status *status) {
                  "OFFSET", "SLOTS");
     for (unsigned i = 0; i < state->node_count; i++) node_row_print(status, i);
     for (unsigned i = 0; i < state->meta_count; i++) meta_row_print(status, i);
-    print_process("proxy", state->proxy_port, status->proxy_alive, state->proxy.pid);
+    print_process("proxy", state->proxy_port, state->proxy.pid);
     (void)puts(state_label(proxy_state_name(status)));
     if (status->proxy_error[0] != '\0') (void)printf("%-9s %s\n", "", status->proxy_error);
     if (state->cluster_port != 0)
         (void)printf("%-9s 127.0.0.1:%-6u %-8s %-12s for cluster clients\n", "", (unsigned)state->cluster_port, "", "");
 }
 
-static json_t *add_process(json_t *object, bool alive, pid_t pid, const char *state) {
-    return kw_cli_json_add(object, "{si sb so}", "pid", alive ? pid : 0, "alive", alive, "state", kw_json_text(state));
+static json_t *add_process(json_t *object, pid_t pid, const char *state) {
+    return kw_cli_json_add(object, "{si sb so}", "pid", pid, "alive", pid != 0, "state", kw_json_text(state));
 }
 
 static json_t *node_json(const struct status *status, unsigned index) {
     const struct kw_cli_local_view *view = &status->survey.views[index];
     const struct kw_cli_local_node *node = &status->state.nodes[index];
     json_t *object = json_pack("{ss si}", "host", "127.0.0.1", "port", node->port);
-    add_process(object, status->alive[index], node->process.pid, node_state_name(status, index));
+    add_process(object, node->process.pid, node_state_name(status, index));
     if (view->error[0] != '\0') kw_cli_json_add(object, "{so}", "error", kw_json_text(view->error));
     if (!view->reachable || view->loading) return object;
     kw_cli_json_add(object, "{ss so sI so si}", "role", role_name(view), "id", kw_json_text(view->id), "offset",
@@ -218,7 +219,7 @@ static json_t *meta_json(const struct status *status, unsigned index) {
     const struct kw_cli_local_node *meta = &status->state.metas[index];
     json_t *object = json_pack("{si ss si si}", "id", index + 1, "host", "127.0.0.1", "port", meta->port, "raft_port",
                                meta->port + KW_PORT_RAFT_OFFSET);
-    add_process(object, status->meta_alive[index], meta->process.pid, meta_state_name(status, index));
+    add_process(object, meta->process.pid, meta_state_name(status, index));
     if (!view->reachable) return object;
     return kw_cli_json_add(object, "{so sI sI sI sb}", "role", kw_json_text(view->role), "leader", view->leader, "term",
                            view->term, "applied_index", view->applied_index, "attached", view->attached);
@@ -229,7 +230,7 @@ static json_t *to_json(const struct status *status) {
     json_t *metas = json_array(), *nodes = json_array();
     json_t *proxy =
         json_pack("{ss si si}", "host", "127.0.0.1", "port", state->proxy_port, "cluster_port", state->cluster_port);
-    add_process(proxy, status->proxy_alive, state->proxy.pid, proxy_state_name(status));
+    add_process(proxy, state->proxy.pid, proxy_state_name(status));
     for (unsigned i = 0; i < state->meta_count; i++) json_array_append_new(metas, meta_json(status, i));
     for (unsigned i = 0; i < state->node_count; i++) json_array_append_new(nodes, node_json(status, i));
     return json_pack("{so so si ss si si so so so}", "dir", kw_json_text(state->dir), "server",
