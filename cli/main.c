@@ -10,7 +10,6 @@
 #include "cli/command/help.h"
 #include "cli/connect/options.h"
 #include "cli/lib/args.h"
-#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 
 enum { COMMAND_COLUMN = 16 };
@@ -116,7 +115,6 @@ static void usage_print(FILE *out) {
                 out);
     for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
         const struct kw_cli_help_page *page = kw_cli_help_find(commands[i].command->name);
-        KW_ASSERT(page != NULL);
         if (commands[i].heading != NULL) (void)fprintf(out, "\n%s:\n", commands[i].heading);
         kw_cli_help_row(out, page->name, COMMAND_COLUMN, page->summary);
     }
@@ -136,12 +134,7 @@ static void overview_print(void) {
                 stdout);
     kw_cli_help_option(stdout, "version", NULL, "Print the version");
     kw_cli_help_option(stdout, "help", NULL, "Show this help");
-    (void)puts("\nAn address is HOST:PORT, redis://USER:PASSWORD@HOST:PORT, or rediss:// for TLS.");
-    (void)puts("\nCluster options (for every command except 'local'; one address is enough):");
-    for (const struct kw_cli_option *option = kw_cli_cluster_options; option->name != NULL; option++)
-        kw_cli_help_option(stdout, option->name, option->value, option->help);
-    kw_conn_print_help();
-    kw_cli_help_environment(stdout);
+    kw_cli_help_connections();
 }
 
 static const struct kw_cli_command *command_find(const char *name) {
@@ -166,7 +159,7 @@ static int help(const char *name) {
     }
     const struct kw_cli_command *command = command_find(name);
     if (command == NULL) return KW_EXIT_USAGE;
-    kw_cli_help_print(stdout, name, command, command->offline ? NULL : kw_cli_cluster_options);
+    kw_cli_help_print(stdout, name, command);
     return KW_EXIT_OK;
 }
 

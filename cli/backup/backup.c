@@ -155,7 +155,6 @@ static int run_backup(struct kw_cli_context *cli) {
     struct backup backup = {.archive = KW_ARCHIVE_INIT(cli->args[0])};
     struct kw_archive *archive = &backup.archive;
     backup.pause = (struct kw_backup_pause){.between_transactions = true, .fork = start_download, .ctx = &backup};
-    if (cli->json) kw_report_reserve_output();
     bool good = kw_archive_create(archive) && kw_backup_retry(&shards, attempt, &backup) &&
                 describe_settings(cli, archive->manifest) && describe_shards(&shards, archive);
     uint64_t taken_s = kw_clock_wall_us() / 1000000;
@@ -174,7 +173,6 @@ static int run_backup(struct kw_cli_context *cli) {
 
 static int run_verify(struct kw_cli_context *cli) {
     struct kw_archive archive = KW_ARCHIVE_INIT(cli->args[0]);
-    if (cli->json) kw_report_reserve_output();
     bool good = kw_archive_open(&archive) && kw_archive_verify(&archive);
     if (good) print_result(cli, &archive, "intact");
     kw_archive_close(&archive);

@@ -504,7 +504,6 @@ static int run(struct kw_cli_context *cli) {
     struct kw_str description = {0};
     struct restore restore = {.archive = KW_ARCHIVE_INIT(cli->args[0]),
                               .shards = {.cli = cli, .timeout_s = request.timeout_s}};
-    if (cli->json) kw_report_reserve_output();
     bool good = check(&restore);
     if (good) {
         kw_archive_describe(&restore.archive, &description);

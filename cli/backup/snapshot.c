@@ -76,7 +76,6 @@ static int run_snapshot(struct kw_cli_context *cli) {
     json_t *files = json_array();
     struct kw_backup_shards shards = {.cli = cli, .timeout_s = timeout_s};
     struct kw_backup_pause pause = {.fork = start_saves, .ctx = files};
-    if (cli->json) kw_report_reserve_output();
     bool good = kw_backup_retry(&shards, attempt_snapshot, &pause);
     uint64_t deadline_ms = kw_clock_ms() + SAVE_TIMEOUT_MS;
     for (size_t i = 0; good && i < shards.count; i++) good = wait_saved(&shards.at[i].node, deadline_ms);

@@ -57,12 +57,8 @@ static bool is_help(const char *word) {
     return strcmp(word, "--help") == 0 || strcmp(word, "-h") == 0;
 }
 
-static const struct kw_cli_option *shared_options(const struct parser *parser) {
-    return parser->selected.offline ? NULL : kw_cli_cluster_options;
-}
-
 static int print_help(const struct parser *parser, int code) {
-    kw_cli_help_print(code == KW_EXIT_OK ? stdout : stderr, kw_cli.command, &parser->selected, shared_options(parser));
+    kw_cli_help_print(code == KW_EXIT_OK ? stdout : stderr, kw_cli.command, &parser->selected);
     return code;
 }
 
@@ -187,8 +183,9 @@ static bool parse_option(struct parser *parser, int argc, char **argv, int *at) 
     bool is_dry_run = kw_cli_command_makes_changes(parser->root) && kw_cli_args_find(change_options, argv[*at]) != NULL;
     parser->has_database =
         parser->has_database || strcmp(argv[*at], "--db") == 0 || strncmp(argv[*at], "--db=", 5) == 0;
-    return kw_cli_args_option(is_dry_run ? change_options : command->options, shared_options(parser), command->bit,
-                              parser->error_name, argc, argv, at);
+    return kw_cli_args_option(is_dry_run ? change_options : command->options,
+                              command->offline ? NULL : kw_cli_cluster_options, command->bit, parser->error_name, argc,
+                              argv, at);
 }
 
 /* Sets an option as if it were on the command line. */
@@ -374,6 +371,7 @@ int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **ar
     kw_cli.timeout_s = command->timeout_s != 0 ? command->timeout_s : DEFAULT_TIMEOUT_S;
     int code = parse(&parser, argc, argv);
     if (code != CONTINUE) return code;
+    if (kw_cli.json) kw_report_reserve_output();
     const char *interrupted = parser.selected.interrupted;
     if (interrupted != NULL) kw_cli_changes_begin(interrupted, kw_cli.dry_run, kw_cli.json);
     code = open_connections(&kw_cli, parser.selected.needs) ? parser.selected.run(&kw_cli) : KW_EXIT_FAILED;

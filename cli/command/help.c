@@ -9,14 +9,50 @@
 
 #include "base/base.h"
 #include "cli/command/command.h"
+#include "cli/connect/options.h"
 #include "cli/connect/redis_node.h"
-#include "cli/lib/format.h"
 
-enum { ACTION_COLUMN = 12, TERM_BYTES = 64 };
+enum { HELP_WIDTH = 80, ACTION_COLUMN = 12, TERM_BYTES = 64 };
+enum { OPTION_COLUMN = 27 }; /* where the help of an option starts */
 
 #define CLUSTER_NODES "the Redis nodes"
 
 /* ---- layout */
+
+#define DEFAULT_LABEL "(default: " /* stays on the same line as the next word */
+
+/* Prints `len` bytes of words between `column` and the right margin. The cursor must already be at `column`. */
+static void words_print(FILE *out, const char *text, size_t len, int column) {
+    int at = column;
+    for (const char *end = text + len; text < end;) {
+        int label = strncmp(text, DEFAULT_LABEL, strlen(DEFAULT_LABEL)) == 0 ? (int)strlen(DEFAULT_LABEL) : 0;
+        int word = label + (int)strcspn(text + label, " \n");
+        if (at > column && at + 1 + word > HELP_WIDTH) {
+            (void)fprintf(out, "\n%*s", column, "");
+            at = column;
+        }
+        at += fprintf(out, "%s%.*s", at > column ? " " : "", word, text);
+        text += word + (text[word] != '\0');
+    }
+    (void)fputc('\n', out);
+}
+
+void kw_cli_help_row(FILE *out, const char *term, int column, const char *text) {
+    KW_ASSERT(column < HELP_WIDTH);
+    int at = fprintf(out, "  %s", term);
+    if (at + 2 > column) {
+        (void)fputc('\n', out);
+        at = 0;
+    }
+    (void)fprintf(out, "%*s", column - at, "");
+    words_print(out, text, strlen(text), column);
+}
+
+void kw_cli_help_option(FILE *out, const char *name, const char *value, const char *text) {
+    char term[TERM_BYTES];
+    (void)snprintf(term, sizeof(term), "--%s%s%s", name, value != NULL ? " " : "", value != NULL ? value : "");
+    kw_cli_help_row(out, term, OPTION_COLUMN, text);
+}
 
 static const char *line_next(const char *line) {
     size_t len = strcspn(line, "\n");
@@ -29,7 +65,7 @@ static void paragraphs_print(FILE *out, const char *text) {
         if (text[0] == ' ')
             (void)fprintf(out, "%.*s\n", (int)len, text);
         else
-            kw_cli_help_words(out, text, len, 0);
+            words_print(out, text, len, 0);
     }
 }
 
@@ -52,16 +88,43 @@ static void redis_password_print(FILE *out, const char *role) {
     char text[TERM_BYTES];
     (void)snprintf(text, sizeof(text), "Password for %s", role != NULL ? role : CLUSTER_NODES);
     (void)fputs("\nEnvironment:\n", out);
-    kw_cli_help_row(out, KW_CLI_PASSWORD_ENV, KW_CLI_OPTION_COLUMN, text);
+    kw_cli_help_row(out, KW_CLI_PASSWORD_ENV, OPTION_COLUMN, text);
 }
 
-void kw_cli_help_environment(FILE *out) {
+static void environment_print(FILE *out) {
     redis_password_print(out, NULL);
-    kw_cli_help_row(out, KW_CLI_USER_ENV, KW_CLI_OPTION_COLUMN, "ACL user that this password belongs to");
-    kw_cli_help_row(out, "KEYWAY_META_SECRET", KW_CLI_OPTION_COLUMN, "Secret of the metadata service");
-    kw_cli_help_row(out, "KEYWAY_REQUIREPASS", KW_CLI_OPTION_COLUMN, "Password of the proxy's default user");
-    kw_cli_help_row(out, "KEYWAY_PROXY_USER", KW_CLI_OPTION_COLUMN, "ACL user to log in to the proxy as instead");
-    kw_cli_help_row(out, "KEYWAY_PROXY_PASSWORD", KW_CLI_OPTION_COLUMN, "Password of KEYWAY_PROXY_USER");
+    kw_cli_help_row(out, KW_CLI_USER_ENV, OPTION_COLUMN, "ACL user that this password belongs to");
+    kw_cli_help_row(out, "KEYWAY_META_SECRET", OPTION_COLUMN, "Secret of the metadata service");
+    kw_cli_help_row(out, "KEYWAY_REQUIREPASS", OPTION_COLUMN, "Password of the proxy's default user");
+    kw_cli_help_row(out, "KEYWAY_PROXY_USER", OPTION_COLUMN, "ACL user to log in to the proxy as instead");
+    kw_cli_help_row(out, "KEYWAY_PROXY_PASSWORD", OPTION_COLUMN, "Password of KEYWAY_PROXY_USER");
+}
+
+static void connection_option_print(FILE *out, const struct kw_conn_option_row *option) {
+    char help[160];
+    (void)snprintf(help, sizeof(help), "%s (%s)", option->help, option->variable);
+    kw_cli_help_option(out, option->name, option->value, help);
+}
+
+void kw_cli_help_connections(void) {
+    (void)puts("\nAn address is HOST:PORT, redis://USER:PASSWORD@HOST:PORT, or rediss:// for TLS.");
+    (void)puts("\nCluster options (for every command except 'local'; one address is enough):");
+    for (const struct kw_cli_option *option = kw_cli_cluster_options; option->name != NULL; option++)
+        kw_cli_help_option(stdout, option->name, option->value, option->help);
+    connection_option_print(stdout, &kw_conn_options[KW_CONN_CREDENTIALS]);
+    (void)puts("\nCredentials file (one 'directive value' per line):");
+    for (int i = KW_CONN_META_SECRET; i < KW_CONN_TLS; i++)
+        kw_cli_help_row(stdout, kw_conn_options[i].name, OPTION_COLUMN, kw_conn_options[i].help);
+    (void)puts("\nThe options --proxy and --meta and the TLS options are also directives, as in\n"
+               "'proxy 10.0.0.1:7379' and 'tls yes'. A file that you name overrides the\n"
+               "environment, which overrides the default file: ~/.config/" KW_CLI_USER_FILE ",\n"
+               "or else " KW_CLI_SYSTEM_FILE ".");
+    (void)puts("\nTLS options (for every command except 'local'):");
+    for (int i = KW_CONN_TLS; i < KW_CONN_CREDENTIALS; i++) connection_option_print(stdout, &kw_conn_options[i]);
+    (void)puts("\nYou can also set each TLS option with the environment variable in parentheses.\n"
+               "Use 'yes' or 'no' for options that take no value. If the private key has a\n"
+               "passphrase, put it in the credentials file or set KEYWAY_TLS_KEY_FILE_PASS.");
+    environment_print(stdout);
 }
 
 static void options_print(FILE *out, const struct kw_cli_command *command) {
@@ -72,10 +135,11 @@ static void options_print(FILE *out, const struct kw_cli_command *command) {
     }
     if (kw_cli_command_makes_changes(command))
         kw_cli_help_option(out, "dry-run", NULL, "Print the changes without making them");
-    kw_cli_help_row(out, "-h, --help", KW_CLI_OPTION_COLUMN, "Show this help");
+    kw_cli_help_row(out, "-h, --help", OPTION_COLUMN, "Show this help");
 }
 
-static void cluster_options_print(FILE *out, const struct kw_cli_option *options) {
+static void cluster_options_print(FILE *out) {
+    const struct kw_cli_option *options = kw_cli_cluster_options;
     (void)fputs("\nCluster options (`keyway-cli help` lists the rest, and the credentials):\n", out);
     for (size_t i = 0; i < KW_CLI_MAIN_CLUSTER_OPTIONS; i++)
         kw_cli_help_option(out, options[i].name, options[i].value, options[i].help);
@@ -84,13 +148,10 @@ static void cluster_options_print(FILE *out, const struct kw_cli_option *options
 /* ---- pages */
 
 const struct kw_cli_help_page *kw_cli_help_find(const char *name) {
-    static const struct kw_cli_help_page *const tables[] = {kw_cli_help_pages, kw_cli_help_pages_tools};
-    for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
-        for (const struct kw_cli_help_page *page = tables[i]; page->name != NULL; page++) {
-            if (strcmp(page->name, name) == 0) return page;
-        }
-    }
-    return NULL;
+    const struct kw_cli_help_page *page = kw_cli_help_pages;
+    while (page->name != NULL && strcmp(page->name, name) != 0) page++;
+    KW_ASSERT(page->name != NULL);
+    return page;
 }
 
 /* Returns the number of pages after `page` that describe its actions. */
@@ -114,10 +175,8 @@ static void usage_print(FILE *out, const struct kw_cli_help_page *page) {
 }
 
 /* A command with actions shows the usage, the summary and the first example of each action. */
-void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_command *command,
-                       const struct kw_cli_option *cluster_options) {
+void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_command *command) {
     const struct kw_cli_help_page *page = kw_cli_help_find(name);
-    KW_ASSERT(page != NULL);
     size_t actions = actions_count(page);
 
     (void)fprintf(out, "%s.\n\nUsage:\n", page->summary);
@@ -138,11 +197,11 @@ void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_command 
     }
 
     options_print(out, command);
-    if (cluster_options != NULL) cluster_options_print(out, cluster_options);
+    if (!command->offline) cluster_options_print(out);
     if (has_option(command->options, command->bit, "username")) redis_password_print(out, page->redis_role);
     if (command->interrupted != NULL) {
         (void)fputs("\nAfter Ctrl-C:\n  ", out);
-        kw_cli_help_words(out, command->interrupted, strlen(command->interrupted), 2);
+        words_print(out, command->interrupted, strlen(command->interrupted), 2);
     }
     if (page->exit_codes != NULL) {
         (void)fputs("\nExit codes:\n", out);

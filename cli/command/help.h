@@ -7,8 +7,6 @@
 
 #include <stdio.h>
 
-#include "cli/lib/args.h"
-
 /* The text of one page. Fields marked optional may be NULL. */
 struct kw_cli_help_page {
     const char *name;        /* a command ("meta"), or a command and one of its actions ("meta add") */
@@ -20,24 +18,27 @@ struct kw_cli_help_page {
     const char *redis_role;  /* optional: the servers that KEYWAY_CLUSTER_PASSWORD is for, if not the cluster's nodes */
 };
 
-/* Every page. The actions of a command directly follow it. Each table's last entry has no name. */
-extern const struct kw_cli_help_page kw_cli_help_pages[], kw_cli_help_pages_tools[];
+/* Every page. The actions of a command directly follow it. The last entry has no name. */
+extern const struct kw_cli_help_page kw_cli_help_pages[];
 
-/* Returns the page with this name, or NULL. */
+/* Returns the page with this name, which must exist. */
 const struct kw_cli_help_page *kw_cli_help_find(const char *name);
 
 enum { KW_CLI_MAIN_CLUSTER_OPTIONS = 3 };
 
 struct kw_cli_command;
 
-/*
- * Prints the page `name`, which must exist, with the options of `command`, and the first KW_CLI_MAIN_CLUSTER_OPTIONS of
- * `cluster_options` unless that is NULL.
+/* Prints the page `name` with the options of `command`, and the first KW_CLI_MAIN_CLUSTER_OPTIONS unless it is offline.
  */
-void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_command *command,
-                       const struct kw_cli_option *cluster_options);
+void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_command *command);
 
-/* Prints the "Environment" section of the top-level help, which lists every credential variable. */
-void kw_cli_help_environment(FILE *out);
+/* Prints the sections of the top-level help on addresses, the credentials file, TLS and the environment. */
+void kw_cli_help_connections(void);
+
+/* Prints a row of a two-column list, such as a command and its summary. Wraps `text`. */
+void kw_cli_help_row(FILE *out, const char *term, int column, const char *text);
+
+/* Prints the row for an option. `value` is NULL if the option takes none. */
+void kw_cli_help_option(FILE *out, const char *name, const char *value, const char *text);
 
 #endif

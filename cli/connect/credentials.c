@@ -20,6 +20,7 @@
 #include "base/error.h"
 #include "cli/connect/options.h"
 #include "cli/lib/report.h"
+#include "cli/lib/url.h"
 
 static struct kw_config *config; /* owns kw_conn_values.from_file until the process exits */
 static struct kw_cli_credentials credentials;
@@ -30,9 +31,8 @@ static void environment_read(void) {
     const char *redis_user =
         redis_password != NULL && redis_password[0] != '\0' ? kw_conn_getenv("KEYWAY_CLUSTER_USERNAME") : NULL;
     const char *source_password = getenv("KEYWAY_SOURCE_PASSWORD");
-    char *meta_secret = kw_conn_getenv("KEYWAY_META_SECRET");
     credentials = (struct kw_cli_credentials){
-        .meta_secret = meta_secret != NULL ? meta_secret : getenv("KEYWAY_SECRET"), /* as in keyway-meta */
+        .meta_secret = kw_conn_getenv("KEYWAY_META_SECRET"),
         .cluster = {.user = redis_user, .password = redis_password},
         .proxy = {.peer = KW_TLS_PROXIES,
                   .user = proxy_user,

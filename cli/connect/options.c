@@ -1,12 +1,15 @@
-/* The table of connection options, the precedence of their sources, and their help. */
+/* The table of connection options, and the precedence of their sources. */
 #include "cli/connect/options.h"
 
 #include <stdlib.h>
+#include <string.h>
 
-#include "cli/lib/format.h"
+#include "base/arg.h"
+#include "base/base.h"
+#include "cli/lib/args.h"
 
 /* The variables of the addresses are read in target.c, and those of the logins in credentials.c, each as a group. */
-const struct kw_cli_global_option kw_conn_options[KW_CONN_OPTIONS] = {
+const struct kw_conn_option_row kw_conn_options[KW_CONN_OPTIONS] = {
     [KW_CONN_PROXY] = {"proxy"},
     [KW_CONN_META] = {"meta"},
     [KW_CONN_META_SECRET] = {"meta-secret", .help = "Secret of the metadata service"},
@@ -42,9 +45,33 @@ const struct kw_cli_global_option kw_conn_options[KW_CONN_OPTIONS] = {
 
 struct kw_conn_values kw_conn_values;
 
+/* Returns the command-line option that `word` names, or KW_CONN_OPTIONS. */
+static enum kw_conn_option find_option(const char *word) {
+    if (strncmp(word, "--", 2) != 0) return KW_CONN_OPTIONS;
+    struct kw_arg name = {word + 2, strcspn(word + 2, "=")};
+    enum kw_conn_option i = KW_CONN_TLS;
+    while (i < KW_CONN_OPTIONS && !kw_arg_is(&name, kw_conn_options[i].name)) i++;
+    return i;
+}
+
 int kw_conn_take_options(int argc, char **argv) {
-    return kw_cli_args_extract(argc, argv, kw_conn_options + KW_CONN_TLS, KW_CONN_OPTIONS - KW_CONN_TLS,
-                               kw_conn_values.given + KW_CONN_TLS);
+    int kept = 1;
+    bool options_ended = false;
+    for (int at = 1; at < argc; at++) {
+        options_ended = options_ended || strcmp(argv[at], "--") == 0;
+        enum kw_conn_option i = options_ended ? KW_CONN_OPTIONS : find_option(argv[at]);
+        if (i == KW_CONN_OPTIONS) {
+            argv[kept++] = argv[at];
+        } else if (kw_conn_options[i].value == NULL && strchr(argv[at], '=') == NULL) {
+            kw_conn_values.given[i] = "yes";
+        } else {
+            kw_conn_values.given[i] =
+                kw_cli_args_value(argc, argv, &at, kw_conn_options[i].name, kw_conn_options[i].value);
+            if (kw_conn_values.given[i] == NULL) return -1;
+        }
+    }
+    argv[kept] = NULL;
+    return kept;
 }
 
 static char *nonempty(char *text) {
@@ -69,26 +96,4 @@ char *kw_conn_value(enum kw_conn_option option) {
     if (kw_conn_values.given[option] != NULL) return kw_conn_values.given[option];
     char *from_environment = kw_conn_getenv(kw_conn_options[option].variable);
     return kw_conn_file_wins(option, from_environment) ? kw_conn_from_file(option) : from_environment;
-}
-
-static void print_option(const struct kw_cli_global_option *option) {
-    char help[160];
-    (void)snprintf(help, sizeof(help), "%s (%s)", option->help, option->variable);
-    kw_cli_help_option(stdout, option->name, option->value, help);
-}
-
-void kw_conn_print_help(void) {
-    print_option(&kw_conn_options[KW_CONN_CREDENTIALS]);
-    (void)puts("\nCredentials file (one 'directive value' per line):");
-    for (int i = KW_CONN_META_SECRET; i < KW_CONN_TLS; i++)
-        kw_cli_help_row(stdout, kw_conn_options[i].name, KW_CLI_OPTION_COLUMN, kw_conn_options[i].help);
-    (void)puts("\nThe options --proxy and --meta and the TLS options are also directives, as in\n"
-               "'proxy 10.0.0.1:7379' and 'tls yes'. A file that you name overrides the\n"
-               "environment, which overrides the default file: ~/.config/" KW_CLI_USER_FILE ",\n"
-               "or else " KW_CLI_SYSTEM_FILE ".");
-    (void)puts("\nTLS options (for every command except 'local'):");
-    for (int i = KW_CONN_TLS; i < KW_CONN_CREDENTIALS; i++) print_option(&kw_conn_options[i]);
-    (void)puts("\nYou can also set each TLS option with the environment variable in parentheses.\n"
-               "Use 'yes' or 'no' for options that take no value. If the private key has a\n"
-               "passphrase, put it in the credentials file or set KEYWAY_TLS_KEY_FILE_PASS.");
 }

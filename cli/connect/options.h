@@ -5,7 +5,7 @@
 #ifndef KW_CLI_CONNECT_OPTIONS_H
 #define KW_CLI_CONNECT_OPTIONS_H
 
-#include "cli/lib/args.h"
+#include <stdbool.h>
 
 #define KW_CLI_USER_FILE   "keyway/cli.conf" /* in the user's configuration directory */
 #define KW_CLI_SYSTEM_FILE "/etc/keyway/cli.conf"
@@ -42,7 +42,12 @@ enum kw_conn_option {
     KW_CONN_OPTIONS
 };
 
-extern const struct kw_cli_global_option kw_conn_options[KW_CONN_OPTIONS];
+extern const struct kw_conn_option_row {
+    const char *name;     /* without its dashes */
+    const char *value;    /* name of the value in the help; NULL for a flag, which also accepts --name=VALUE */
+    const char *variable; /* environment variable that provides the default */
+    const char *help;
+} kw_conn_options[KW_CONN_OPTIONS];
 
 /* The values from the command line and from the file (credentials.c), or NULL. They are valid until exit. */
 extern struct kw_conn_values {
@@ -50,7 +55,10 @@ extern struct kw_conn_values {
     bool file_is_default;
 } kw_conn_values;
 
-/* Removes the options from main's arguments. Returns the new argument count, or -1 after reporting an error. */
+/*
+ * Moves the options from main's arguments to kw_conn_values.given ("yes" for a flag). Returns the new argument count,
+ * or -1 after reporting an error.
+ */
 int kw_conn_take_options(int argc, char **argv);
 
 /* Returns the value that takes precedence, or NULL. An empty value in the file or the environment counts as unset. */
@@ -60,8 +68,5 @@ char *kw_conn_from_file(enum kw_conn_option option);
 char *kw_conn_getenv(const char *variable);
 /* Returns true if the file has a value that takes precedence over this one from the environment. */
 bool kw_conn_file_wins(enum kw_conn_option option, const char *from_environment);
-
-/* Prints the sections of the top-level help that describe the credentials file and TLS. */
-void kw_conn_print_help(void);
 
 #endif

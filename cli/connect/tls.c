@@ -17,6 +17,7 @@
 #include "base/net/tls_relay.h"
 #include "cli/connect/options.h"
 #include "cli/lib/report.h"
+#include "cli/lib/url.h"
 
 static const struct {
     const char *name;

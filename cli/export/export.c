@@ -235,7 +235,6 @@ static int run_export(struct kw_cli_context *cli) {
     struct export export = {.cli = cli};
     struct kw_import_job job = {0};
     int code = KW_EXIT_FAILED;
-    if (cli->json) kw_report_reserve_output();
     if (open_target(&export) && kw_cli_naming_read(&export.naming, cli->proxy) &&
         kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command) &&
         load_families(&export)) {

@@ -131,7 +131,6 @@ static int run_import(struct kw_cli_context *cli) {
     options.cut_over = switches ? cut_over : NULL;
     options.retry_ms = KW_IMPORT_SWITCH_RETRY_MS;
     options.json = cli->json;
-    if (cli->json) kw_report_reserve_output();
     int code = kw_import_job_open(&job, &options, topology, cli->args[0]) ? run_job(&job) : KW_EXIT_FAILED;
     kw_import_job_close(&job);
     kw_topology_unref(topology);

@@ -7,7 +7,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/arg.h"
 #include "base/duration.h"
 #include "base/error.h"
 #include "cli/lib/report.h"
@@ -74,12 +73,7 @@ const struct kw_cli_option *kw_cli_args_find(const struct kw_cli_option *options
     return NULL;
 }
 
-/*
- * Returns the value of the option at argv[*at], and advances *at if the value is a separate argument. Reports a missing
- * or empty value and returns NULL. Both usually come from an unset shell variable, so neither may select a default.
- * `placeholder` is NULL for a yes-or-no option.
- */
-static char *take_value(int argc, char **argv, int *at, const char *name, const char *placeholder) {
+char *kw_cli_args_value(int argc, char **argv, int *at, const char *name, const char *placeholder) {
     char *value = strchr(argv[*at], '=');
     if (value != NULL)
         value++;
@@ -147,40 +141,11 @@ bool kw_cli_args_option(const struct kw_cli_option *options, const struct kw_cli
     } else {
         if (option->flag != NULL) *option->flag = true;
         if (option->value == NULL) return true;
-        const char *value = take_value(argc, argv, at, option->name, option->value);
+        const char *value = kw_cli_args_value(argc, argv, at, option->name, option->value);
         if (value != NULL) value = kw_cli_url_resolve(value, option->server);
         return value != NULL && store_value(option, value);
     }
     return false;
-}
-
-/* Returns the index of the option that `word` names, or `count`. */
-static size_t global_find(const struct kw_cli_global_option *options, size_t count, const char *word) {
-    if (strncmp(word, "--", 2) != 0) return count;
-    struct kw_arg name = {word + 2, strcspn(word + 2, "=")};
-    size_t i = 0;
-    while (i < count && !kw_arg_is(&name, options[i].name)) i++;
-    return i;
-}
-
-int kw_cli_args_extract(int argc, char **argv, const struct kw_cli_global_option *options, size_t count,
-                        char **values) {
-    int kept = 1;
-    bool options_ended = false;
-    for (int at = 1; at < argc; at++) {
-        options_ended = options_ended || strcmp(argv[at], "--") == 0;
-        size_t i = options_ended ? count : global_find(options, count, argv[at]);
-        if (i == count) {
-            argv[kept++] = argv[at];
-        } else if (options[i].value == NULL && strchr(argv[at], '=') == NULL) {
-            values[i] = "yes";
-        } else {
-            values[i] = take_value(argc, argv, &at, options[i].name, options[i].value);
-            if (values[i] == NULL) return -1;
-        }
-    }
-    argv[kept] = NULL;
-    return kept;
 }
 
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value) {

@@ -44,19 +44,12 @@ const struct kw_cli_option *kw_cli_args_find(const struct kw_cli_option *options
 bool kw_cli_args_option(const struct kw_cli_option *options, const struct kw_cli_option *shared, unsigned action,
                         const char *command, int argc, char **argv, int *at);
 
-/* An option that applies to every command and may appear anywhere on the command line. */
-struct kw_cli_global_option {
-    const char *name;     /* without its dashes */
-    const char *value;    /* name of the value in the help; NULL for a flag, which also accepts --name=VALUE */
-    const char *variable; /* environment variable that provides the default */
-    const char *help;
-};
-
 /*
- * Removes `count` global options from main's arguments, and stores the value of options[i] in values[i] ("yes" for a
- * flag). The values are borrowed from argv. Returns the new argument count, or -1 after reporting an error.
+ * Returns the value of the option at argv[*at], and advances *at if the value is a separate argument. Reports a missing
+ * or empty value and returns NULL. Both usually come from an unset shell variable, so neither may select a default.
+ * `placeholder` is NULL for a yes-or-no option.
  */
-int kw_cli_args_extract(int argc, char **argv, const struct kw_cli_global_option *options, size_t count, char **values);
+char *kw_cli_args_value(int argc, char **argv, int *at, const char *name, const char *placeholder);
 
 /* Parses an integer from `low` to `high`. Returns false after reporting an error for `name`, such as "--shards". */
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value);

@@ -3,7 +3,6 @@
 #define KW_CLI_LIB_FORMAT_H
 
 #include <hiredis/hiredis.h>
-#include <stdio.h>
 
 #include "base/base.h"
 #include "base/json.h"
@@ -78,16 +77,5 @@ void kw_cli_json_print(json_t *value);
 
 /* Returns true once kw_cli_json_print has been called. */
 bool kw_cli_json_was_printed(void);
-
-enum { KW_CLI_OPTION_COLUMN = 27 }; /* where the help of an option starts */
-
-/* Prints `len` bytes of words between `column` and the right margin. The cursor must already be at `column`. */
-void kw_cli_help_words(FILE *out, const char *text, size_t len, int column);
-
-/* Prints a row of a two-column list, such as a command and its summary. Wraps `text`. */
-void kw_cli_help_row(FILE *out, const char *term, int column, const char *text);
-
-/* Prints the row for an option. `value` is NULL if the option takes none. */
-void kw_cli_help_option(FILE *out, const char *name, const char *value, const char *text);
 
 #endif

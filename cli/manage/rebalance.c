@@ -344,7 +344,6 @@ static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *
     struct plan *plan = kw_calloc(1, sizeof(*plan));
     int code = KW_EXIT_FAILED;
     KW_ASSERT(pool->topology != NULL);
-    if (cli->json) kw_report_reserve_output();
     collect_shards(plan, &cli->cluster, pool->topology);
     if (apply_weights(plan, cli) && measure_costs(pool, request.by, &plan->costs))
         code = run_migrations(pool->meta, cli, plan);

@@ -98,7 +98,6 @@ static const char *choose_primary(const struct kw_cli_context *cli) {
 }
 
 static int add(struct kw_cli_context *cli) {
-    if (cli->json) kw_report_reserve_output();
     if (!kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command)) return KW_EXIT_FAILED;
     struct kw_cli_node_options options = {
         .login = cli->login, .command = cli->command, .address = choose_primary(cli), .timeout_s = TIMEOUT_S};
@@ -153,7 +152,6 @@ static int remove_shard(struct kw_cli_context *cli) {
                         kw_redis_map_string(primary, "address"));
         return KW_EXIT_FAILED;
     }
-    if (cli->json) kw_report_reserve_output();
     int code = has_slots ? rebalance(cli, kw_redis_map_string(primary, "id")) : kw_cli_migration_report_none(cli);
     return code == KW_EXIT_OK ? remove_nodes(cli, primary) : code;
 }
