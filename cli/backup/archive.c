@@ -55,7 +55,7 @@ static uint64_t number_of(const json_t *object, const char *name) {
     return (uint64_t)json_integer_value(json_object_get(object, name));
 }
 
-size_t kw_archive_shard_count(const struct kw_archive *archive) {
+static size_t shard_count(const struct kw_archive *archive) {
     return json_array_size(json_object_get(archive->manifest, "shards"));
 }
 
@@ -65,7 +65,7 @@ static json_t *shard_at(const struct kw_archive *archive, size_t index) {
 
 static uint64_t total_of(const struct kw_archive *archive, const char *name) {
     uint64_t total = 0;
-    for (size_t i = 0; i < kw_archive_shard_count(archive); i++) total += number_of(shard_at(archive, i), name);
+    for (size_t i = 0; i < shard_count(archive); i++) total += number_of(shard_at(archive, i), name);
     return total;
 }
 
@@ -152,13 +152,13 @@ static bool check_files(struct kw_archive *archive, bool records) {
     checker->archive = archive;
     checker->records = records;
     checker->progress.step = "Computing checksums";
-    for (size_t i = 0; i < kw_archive_shard_count(archive); i++) {
+    for (size_t i = 0; i < shard_count(archive); i++) {
         if (fstatat(archive->dir_fd, kw_archive_shard_file(i).text, &info, 0) == 0)
             checker->total_bytes += (uint64_t)info.st_size;
     }
     bool good = check_file(checker, KW_ARCHIVE_METADATA, json_object_get(archive->manifest, "metadata"), false);
     checker->done_bytes = 0;
-    for (size_t i = 0; good && i < kw_archive_shard_count(archive); i++)
+    for (size_t i = 0; good && i < shard_count(archive); i++)
         good = check_file(checker, kw_archive_shard_file(i).text, shard_at(archive, i), true);
     kw_free(checker);
     return good;
@@ -178,7 +178,7 @@ bool kw_archive_read(const struct kw_archive *archive, const char *step, bool (*
     struct kw_progress progress = {.step = step};
     uint64_t done_bytes = 0, total_bytes = total_of(archive, "bytes");
     bool good = true;
-    for (size_t i = 0; good && i < kw_archive_shard_count(archive); i++) {
+    for (size_t i = 0; good && i < shard_count(archive); i++) {
         struct kw_slot_set slots = slots_of(shard_at(archive, i));
         struct kw_archive_name name = kw_archive_shard_file(i);
         struct kw_rdb rdb;
@@ -214,14 +214,14 @@ static bool read_contents(struct kw_archive *archive) {
 json_t *kw_archive_summary(const struct kw_archive *archive) {
     return json_pack("{so ss ss sI so so}", "directory", kw_json_text(archive->path), "id",
                      kw_archive_text(archive->manifest, "id"), "created", kw_archive_text(archive->manifest, "created"),
-                     "shards", (json_int_t)kw_archive_shard_count(archive), "keys",
-                     kw_json_uint(archive->contents.keys), "bytes", kw_json_uint(archive->contents.bytes));
+                     "shards", (json_int_t)shard_count(archive), "keys", kw_json_uint(archive->contents.keys), "bytes",
+                     kw_json_uint(archive->contents.bytes));
 }
 
 void kw_archive_describe(const struct kw_archive *archive, struct kw_str *out) {
     char size[KW_CLI_AMOUNT_SIZE];
     unsigned long long keys = archive->contents.keys;
-    size_t shards = kw_archive_shard_count(archive);
+    size_t shards = shard_count(archive);
     kw_str_printf(out, "%llu key%s from %zu shard%s, %s, taken at %s", keys, KW_CLI_PLURAL(keys), shards,
                   KW_CLI_PLURAL(shards), kw_cli_amount_bytes(size, archive->contents.bytes),
                   kw_archive_text(archive->manifest, "created"));

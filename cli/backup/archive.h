@@ -65,7 +65,6 @@ bool kw_archive_open(struct kw_archive *archive);
 /* Checks every file against its checksum, and parses the RDB files. Returns false after reporting an error. */
 bool kw_archive_verify(struct kw_archive *archive);
 
-size_t kw_archive_shard_count(const struct kw_archive *archive);
 uint64_t kw_archive_memory_bytes(const struct kw_archive *archive); /* the total of all shards */
 /* Returns a text member of `object`, or "". The result is borrowed. */
 const char *kw_archive_text(const json_t *object, const char *name);

@@ -38,12 +38,11 @@ struct kw_download {
 };
 
 /* Valkey sends the newest RDB format only to a replica that announces a version which can read it. */
-static bool handshake(const struct kw_cli_redis_node *node) {
+static bool handshake(struct kw_cli_redis_node *node) {
     char version[32], error[200];
-    redisReply *info = kw_cli_redis_node_text(node, "INFO server");
+    const char *info = kw_cli_redis_node_text(node, "INFO server");
     if (info == NULL) return false;
-    kw_redis_info_text(info->str, "valkey_version", version, sizeof(version));
-    freeReplyObject(info);
+    kw_redis_info_text(info, "valkey_version", version, sizeof(version));
     if (version[0] != '\0') freeReplyObject(kw_cli_link_command(node->link, "REPLCONF version %s", version));
     if (kw_cli_link_succeeds(node->link, error, sizeof(error), "REPLCONF rdb-only 1")) return true;
     kw_report_error("Cannot back up node %s: %s. Allow the user to run REPLCONF and PSYNC.", node->name, error);

@@ -45,13 +45,11 @@ static bool attempt_snapshot(struct kw_backup_shards *shards, void *pause) {
     return kw_backup_shards_open(shards) && kw_backup_pause_and_fork(shards, pause);
 }
 
-static bool wait_saved(const struct kw_cli_redis_node *node, uint64_t deadline_ms) {
+static bool wait_saved(struct kw_cli_redis_node *node, uint64_t deadline_ms) {
     for (;;) {
-        redisReply *info = kw_cli_redis_node_text(node, "INFO persistence");
+        const char *info = kw_cli_redis_node_text(node, "INFO persistence");
         if (info == NULL) return false;
-        bool idle = kw_backup_node_is_idle(info->str),
-             good = kw_redis_info_is(info->str, "rdb_last_bgsave_status", "ok");
-        freeReplyObject(info);
+        bool idle = kw_backup_node_is_idle(info), good = kw_redis_info_is(info, "rdb_last_bgsave_status", "ok");
         if (idle && !good)
             kw_report_error("The last background save failed on node %s. Check its log for the cause.", node->name);
         if (idle) return good;

@@ -10,10 +10,11 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/lib/process.h"
+#include "cli/lib/screen.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
-enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000, ARGS_MAX = 4 };
+enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000 };
 
 struct scanner {
     struct kw_cli_pool_node *node; /* borrowed */
@@ -26,20 +27,6 @@ struct scanner {
 
 /* ---- Sending */
 
-static void append_query(redisContext *link, const char *query, const redisReply *key) {
-    const char *argv[ARGS_MAX];
-    size_t lens[ARGS_MAX];
-    int count = 0;
-    for (const char *at = query; *at != '\0'; at += lens[count++], at += *at == ' ') {
-        KW_ASSERT(count + 1 < ARGS_MAX);
-        argv[count] = at;
-        lens[count] = strcspn(at, " ");
-    }
-    argv[count] = key->str;
-    lens[count++] = key->len;
-    (void)redisAppendCommandArgv(link, count, argv, lens);
-}
-
 static bool has_more(const struct scanner *scanner) {
     return scanner->page == NULL || strcmp(scanner->cursor, "0") != 0;
 }
@@ -49,7 +36,8 @@ static void send_page(struct scanner *scanner, const struct kw_cli_key_scan *sca
     if (scanner->node->link == NULL) return;
     for (size_t i = 0; i < kw_redis_len(keys); i++) {
         for (unsigned q = 0; q < scan->query_count; q++)
-            append_query(scanner->node->link, scan->queries[q], keys->element[i]);
+            (void)redisAppendCommand(scanner->node->link, scan->queries[q], keys->element[i]->str,
+                                     (size_t)keys->element[i]->len);
     }
     if (has_more(scanner))
         (void)redisAppendCommand(scanner->node->link, "SCAN %s COUNT %d", scanner->cursor, PAGE_KEYS);
@@ -121,8 +109,7 @@ unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigne
         KW_ASSERT(nodes[i] < pool->count);
         scanners[i] = (struct scanner){.node = &pool->nodes[nodes[i]], .index = nodes[i], .cursor = "0"};
     }
-    for (bool more = true;
-         more && kw_clock_ms() < deadline_ms && (scan->should_stop == NULL || !scan->should_stop());) {
+    for (bool more = true; more && kw_clock_ms() < deadline_ms && !kw_cli_screen_interrupted();) {
         uint64_t begun_us = kw_clock_us();
         more = run_round(scanners, count, scan);
         seen = 0;

@@ -19,19 +19,20 @@ struct kw_cli_key {
 };
 
 struct kw_cli_key_scan {
-    const char *queries[KW_CLI_KEYS_QUERIES_MAX]; /* commands, such as "PTTL"; the key is appended */
+    const char *queries[KW_CLI_KEYS_QUERIES_MAX]; /* formats that take the key, such as "PTTL %b" */
     unsigned query_count;
     unsigned share;              /* percentage of a node's time to use */
     unsigned long long max_keys; /* per node; 0 for no limit */
     unsigned limit_ms;           /* for the entire scan; 0 for no limit */
     void (*on_key)(void *ctx, const struct kw_cli_key *key);
     void (*on_page)(void *ctx, unsigned long long seen); /* optional */
-    bool (*should_stop)(void);                           /* optional; returns true to stop early */
     void *ctx;
 };
 
-/* Scans the pool's nodes at the indexes `nodes` in parallel, skipping unreachable ones. Returns the number of keys
- * seen. */
+/*
+ * Scans the pool's nodes at the indexes `nodes` in parallel, skipping unreachable ones. Stops early once
+ * kw_cli_screen_interrupted returns true. Returns the number of keys seen.
+ */
 unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
                                     const struct kw_cli_key_scan *scan);
 

@@ -167,7 +167,7 @@ static void adopt_topology(struct kw_cli_node_pool *pool, struct kw_topology *to
         pool->nodes[i].topo = &topology->nodes[i];
         if (known < 0) node_connect(&pool->nodes[i], pool->login);
     }
-    for (unsigned i = 0; i < count; i++) disconnect(&before[i], "");
+    for (unsigned i = 0; i < count; i++) redisFree(before[i].link);
     kw_free(before);
     kw_topology_unref(old);
     shards_count(pool);
@@ -201,32 +201,16 @@ static void views_merge(struct kw_cli_node_pool *pool) {
 
 /* ---- Discovery */
 
-static int discover_from_node(struct kw_cli_node_pool *pool, struct kw_cli_redis_node *node) {
-    unsigned self;
-    int rc = kw_cli_redis_node_check(node);
-    if (rc != 0) return rc;
-    struct kw_topology *topology = kw_cli_redis_node_topology(node, &self, NULL);
-    if (topology == NULL) return KW_EPROTOCOL;
-    adopt_topology(pool, topology);
-    views_merge(pool);
-    return 0;
-}
-
-static int discover_from_address(struct kw_cli_node_pool *pool, const char *address) {
-    struct kw_cli_redis_node node;
-    int rc = kw_cli_redis_node_open_at(&node, address, pool->login, TIMEOUT_MS);
-    if (rc != 0) return rc;
-    rc = discover_from_node(pool, &node);
-    kw_cli_redis_node_close(&node);
-    return rc;
-}
-
-static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *address, bool complete) {
-    struct kw_topology *topology = kw_cli_topology_fetch(pool->login, address, SEED_TIMEOUT_MS, complete);
+/* Starts from the view of one node, and takes ownership of it. Returns false if that is NULL. */
+static bool discover(struct kw_cli_node_pool *pool, struct kw_topology *topology) {
     if (topology == NULL) return false;
     adopt_topology(pool, topology);
     views_merge(pool);
     return true;
+}
+
+static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *address, bool complete) {
+    return discover(pool, kw_cli_topology_fetch(pool->login, address, SEED_TIMEOUT_MS, complete));
 }
 
 static bool report_no_topology(void) {
@@ -344,12 +328,12 @@ bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_ta
                            const char *command) {
     KW_ASSERT(pool->nodes == NULL && pool->meta == NULL);
     *pool = (struct kw_cli_node_pool){.login = login};
-    return address != NULL ? discover_from_address(pool, address) == 0
+    return address != NULL ? discover(pool, kw_cli_topology_read(login, address, TIMEOUT_MS))
                            : discover_from_meta(pool, target, service_optional, command);
 }
 
 void kw_cli_node_pool_close(struct kw_cli_node_pool *pool) {
-    for (unsigned i = 0; i < pool->count; i++) disconnect(&pool->nodes[i], "");
+    for (unsigned i = 0; i < pool->count; i++) redisFree(pool->nodes[i].link);
     kw_free(pool->nodes);
     kw_free(pool->primaries);
     kw_str_deinit(&pool->shard_registry);

@@ -52,9 +52,8 @@ static bool peer_read(struct kw_cli_redis_node *node) {
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
                            const struct kw_cli_login *login, unsigned timeout_ms) {
     char error[256] = "the connection was closed", hint[HINT_SIZE];
+    *node = (struct kw_cli_redis_node){.port = port, .login = *login};
     kw_cli_address_format(node->name, host, port);
-    node->port = port;
-    node->login = *login;
     node->link = kw_cli_link_open(login, host, port, timeout_ms, error, sizeof(error));
     if (node->link != NULL && peer_read(node)) return 0;
     bool denied = strstr(error, "WRONGPASS") != NULL;
@@ -81,29 +80,29 @@ int kw_cli_redis_node_open_at(struct kw_cli_redis_node *node, const char *addres
 
 void kw_cli_redis_node_close(struct kw_cli_redis_node *node) {
     redisFree(node->link);
+    freeReplyObject(node->reply);
     node->link = NULL;
+    node->reply = NULL;
 }
 
-redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command) {
+const char *kw_cli_redis_node_text(struct kw_cli_redis_node *node, const char *command) {
     KW_ASSERT(node->link != NULL);
-    redisReply *reply = kw_cli_link_command(node->link, command);
-    if (kw_redis_text(reply) != NULL) return reply;
-    const char *error = kw_redis_error(reply, reply == NULL ? "no response" : "unexpected reply type");
+    freeReplyObject(node->reply);
+    node->reply = kw_cli_link_command(node->link, command);
+    if (kw_redis_text(node->reply) != NULL) return node->reply->str;
+    const char *error = kw_redis_error(node->reply, node->reply == NULL ? "no response" : "unexpected reply type");
     char hint[HINT_SIZE];
     if (strncmp(error, "NOAUTH", 6) == 0)
         kw_report_error("%s failed on node %s: the node requires a password. Set %s", command, node->name,
                         login_hint(node, hint));
     else
         kw_report_error("%s failed on node %s: %s", command, node->name, error);
-    freeReplyObject(reply);
     return NULL;
 }
 
-int kw_cli_redis_node_reports(const struct kw_cli_redis_node *node, const char *command, const char *text) {
-    redisReply *reply = kw_cli_redis_node_text(node, command);
-    int found = reply == NULL ? -1 : strstr(reply->str, text) != NULL;
-    freeReplyObject(reply);
-    return found;
+int kw_cli_redis_node_reports(struct kw_cli_redis_node *node, const char *command, const char *text) {
+    const char *reply = kw_cli_redis_node_text(node, command);
+    return reply == NULL ? -1 : strstr(reply, text) != NULL;
 }
 
 bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other) {
@@ -120,16 +119,14 @@ int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node) {
     return node->link->err ? KW_EUNREACHABLE : KW_EPROTOCOL;
 }
 
-int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind) {
-    redisReply *info = kw_cli_redis_node_text(node, "INFO");
+int kw_cli_redis_node_kind(struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind) {
+    const char *info = kw_cli_redis_node_text(node, "INFO");
     if (info == NULL) return kw_cli_redis_node_failure(node);
-    bool cluster = kw_redis_info_is(info->str, "cluster_enabled", "1");
-    bool keyway = strstr(info->str, "\nkeyway_role:") != NULL;
-    freeReplyObject(info);
+    bool cluster = kw_redis_info_is(info, "cluster_enabled", "1");
+    bool keyway = strstr(info, "\nkeyway_role:") != NULL;
     info = kw_cli_redis_node_text(node, "INFO metadata"); /* only proxies have this section */
     if (info == NULL) return kw_cli_redis_node_failure(node);
-    keyway = keyway || strstr(info->str, "\nproxy_id:") != NULL;
-    freeReplyObject(info);
+    keyway = keyway || strstr(info, "\nproxy_id:") != NULL;
     *kind = keyway ? KW_CLI_REDIS_KEYWAY : cluster ? KW_CLI_REDIS_CLUSTERED : KW_CLI_REDIS_SINGLE;
     return 0;
 }
@@ -139,7 +136,7 @@ int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
-int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
+int kw_cli_redis_node_check(struct kw_cli_redis_node *node) {
     enum kw_cli_redis_kind kind;
     int rc = kw_cli_redis_node_kind(node, &kind);
     if (rc != 0 || kind == KW_CLI_REDIS_CLUSTERED) return rc;
@@ -268,12 +265,10 @@ static bool repair_addresses(const struct kw_cli_redis_node *node, struct kw_str
     return complete;
 }
 
-struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, unsigned *self, struct kw_str *text) {
-    redisReply *reply = kw_cli_redis_node_text(node, "CLUSTER NODES");
-    if (reply == NULL) return NULL;
+struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, struct kw_str *text) {
+    if (kw_cli_redis_node_text(node, "CLUSTER NODES") == NULL) return NULL;
     struct kw_str lines = {0};
-    kw_str_append(&lines, reply->str, reply->len);
-    freeReplyObject(reply);
+    kw_str_append(&lines, node->reply->str, node->reply->len);
     if (lines.len > 0 && !repair_addresses(node, &lines)) {
         kw_str_deinit(&lines);
         return NULL;
@@ -291,12 +286,20 @@ struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, u
     } else {
         const char *bus = strchr(own_line(lines.data).data, '@');
         node->bus_port = bus != NULL ? (unsigned)strtoul(bus + 1, NULL, 10) : 0;
-        *self = (unsigned)index;
+        node->self = (unsigned)index;
         if (text != NULL) kw_str_append(text, lines.data, lines.len);
     }
     kw_topo_view_free(view);
     kw_str_deinit(&lines);
     return topo;
+}
+
+struct kw_topology *kw_cli_topology_read(const struct kw_cli_login *login, const char *address, unsigned timeout_ms) {
+    struct kw_cli_redis_node node;
+    if (kw_cli_redis_node_open_at(&node, address, login, timeout_ms) != 0) return NULL;
+    struct kw_topology *topology = kw_cli_redis_node_check(&node) == 0 ? kw_cli_redis_node_topology(&node, NULL) : NULL;
+    kw_cli_redis_node_close(&node);
+    return topology;
 }
 
 /* Returns the reply, which the caller frees, or NULL after reporting the failure. */

@@ -22,10 +22,11 @@
 
 struct kw_cli_redis_node {
     redisContext *link;               /* owned */
+    redisReply *reply;                /* owned; the last reply of kw_cli_redis_node_text, or NULL */
     char name[KW_SEED_HOST_MAX + 16]; /* "host:port", as the user passed it */
     char host[INET6_ADDRSTRLEN];      /* numeric address of the peer */
     unsigned port;
-    unsigned bus_port;         /* set by kw_cli_redis_node_topology */
+    unsigned self, bus_port;   /* set by kw_cli_redis_node_topology; `self` is the node's index in its result */
     struct kw_cli_login login; /* its strings are borrowed from the caller that opened the node */
 };
 
@@ -43,10 +44,13 @@ int kw_cli_redis_node_open_at(struct kw_cli_redis_node *node, const char *addres
                               unsigned timeout_ms);
 void kw_cli_redis_node_close(struct kw_cli_redis_node *node);
 
-/* Returns the string reply to `command`, which the caller frees, or NULL after reporting an error. */
-redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command);
+/*
+ * Returns the string reply to `command`, or NULL after reporting an error. The text is valid until the node is passed
+ * to another function in this file.
+ */
+const char *kw_cli_redis_node_text(struct kw_cli_redis_node *node, const char *command);
 /* Returns 1 if the reply to `command` contains `text`, 0 if it does not, or -1 after reporting an error. */
-int kw_cli_redis_node_reports(const struct kw_cli_redis_node *node, const char *command, const char *text);
+int kw_cli_redis_node_reports(struct kw_cli_redis_node *node, const char *command, const char *text);
 /* Sends CLUSTER MEET for `other`, whose topology must have been read. Returns false after reporting an error. */
 bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other);
 /* Returns the error code after kw_cli_redis_node_text fails. A timeout counts as KW_EUNREACHABLE. */
@@ -55,9 +59,9 @@ int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node);
 enum kw_cli_redis_kind { KW_CLI_REDIS_CLUSTERED, KW_CLI_REDIS_SINGLE, KW_CLI_REDIS_KEYWAY };
 
 /* Detects whether the peer is a cluster node, a standalone server or a Keyway process. Returns 0 or an error. */
-int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind);
+int kw_cli_redis_node_kind(struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind);
 /* Returns 0 if the peer is a Redis Cluster node, or an error. */
-int kw_cli_redis_node_check(const struct kw_cli_redis_node *node);
+int kw_cli_redis_node_check(struct kw_cli_redis_node *node);
 
 /* Warns once of an untested server release. `info` is the node's reply to INFO. */
 void kw_cli_warn_versions(const char *address, const char *info);
@@ -68,11 +72,12 @@ bool kw_cli_require_module(const char *address, const char *info);
 int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node);
 
 /*
- * Returns the node's view of its cluster, which the caller owns, or NULL on failure. Sets `self` to the node's index,
- * and appends the CLUSTER NODES output to `text` unless that is NULL. In both, unusable addresses are replaced with
- * those that other nodes report.
+ * Returns the node's view of its cluster, which the caller owns, or NULL on failure. Appends the CLUSTER NODES
+ * output to `text` unless that is NULL. In both, unusable addresses are replaced with those that other nodes report.
  */
-struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, unsigned *self, struct kw_str *text);
+struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, struct kw_str *text);
+/* Does the same on a connection of its own, after kw_cli_redis_node_check. */
+struct kw_topology *kw_cli_topology_read(const struct kw_cli_login *login, const char *address, unsigned timeout_ms);
 
 /*
  * Returns the topology according to the node at `address`, which the caller owns, or NULL without reporting an error.

@@ -45,7 +45,7 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
     redisReply *nodes = doctor->nodes = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODES", NULL);
     doctor->shards = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "SHARDS", NULL);
     if (nodes == NULL || doctor->shards == NULL)
-        kw_cli_doctor_add_skipped(doctor, "In-sync sets, because the metadata service did not return them.");
+        kw_cli_line_add(&doctor->skipped, "In-sync sets, because the metadata service did not return them.");
     KW_REDIS_FOREACH (shard, doctor->shards) {
         const redisReply *replica = kw_redis_find_map(nodes, "primary", kw_redis_map_string(shard, "primary"));
         if (kw_redis_len(kw_redis_map_get(shard, "in_sync")) == 0 && kw_cli_node_is_out_of_sync(replica))
@@ -65,7 +65,7 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
 static void check_restore(struct kw_cli_doctor *doctor) {
     redisReply *id = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "families", KW_RESTORE_KEY, NULL);
     if (id == NULL)
-        kw_cli_doctor_add_skipped(doctor, "Unfinished restores, because the metadata service did not respond.");
+        kw_cli_line_add(&doctor->skipped, "Unfinished restores, because the metadata service did not respond.");
     if (kw_redis_string(id)[0] != '\0') kw_cli_doctor_add(doctor, KW_FAULT_RESTORE, "A restore", NULL, NULL);
     freeReplyObject(id);
 }
@@ -80,8 +80,8 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     }
     if (doctor->pool->meta == NULL) {
         if (doctor->pool->proxy[0] != '\0') return; /* the proxy has no metadata service */
-        kw_cli_doctor_add_skipped(
-            doctor, "Metadata nodes and proxies. To check them, pass --meta instead of a Redis node address.");
+        kw_cli_line_add(&doctor->skipped,
+                        "Metadata nodes and proxies. To check them, pass --meta instead of a Redis node address.");
         return;
     }
     kw_cli_status_read_service(&status, doctor->pool->meta);

@@ -81,7 +81,7 @@ struct kw_cli_doctor {
     redisReply **infos;                   /* owned; INFO of each node, or NULL if it is unreachable */
     struct kw_cli_doctor_sample *samples; /* owned; one per node */
     struct kw_cli_finding *findings;      /* owned */
-    size_t count, capacity;
+    size_t count;
     struct kw_str skipped; /* checks that could not run, one per line */
     unsigned long long keys, sampled;
     redisReply *shards, *nodes; /* owned; the replies to KEYWAY SHARDS and KEYWAY NODES, or NULL */
@@ -100,7 +100,6 @@ void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, co
 /* Adds a finding for a Redis node. `command` is a Redis command to run on that node. */
 void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
                             const char *command, ...) KW_PRINTF(5, 6);
-void kw_cli_doctor_add_skipped(struct kw_cli_doctor *doctor, const char *fmt, ...) KW_PRINTF(2, 3);
 
 /* The first fills in `samples`, which the second uses. */
 void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor);

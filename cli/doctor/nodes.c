@@ -47,8 +47,8 @@ static void check_persistence(struct kw_cli_doctor *doctor, unsigned node, const
         kw_cli_doctor_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "append-only file", "BGREWRITEAOF");
     if (!at->topo->primary || at->shard == 0 || info_number(doctor, node, "aof_enabled") != 0) return;
     if (kw_redis_len(save) < 2)
-        kw_cli_doctor_add_skipped(doctor, "Persistence on %s, because CONFIG GET is denied on that node.",
-                                  at->topo->addr);
+        kw_cli_line_add(&doctor->skipped, "Persistence on %s, because CONFIG GET is denied on that node.",
+                        at->topo->addr);
     else if (points[0] == '\0')
         kw_cli_doctor_add_node(doctor, KW_FAULT_NOT_SAVED, node, NULL, "CONFIG SET appendonly yes");
 }
@@ -58,7 +58,7 @@ static void check_restart(struct kw_cli_doctor *doctor, unsigned node, const red
     const char *risk = kw_restart_risk(kw_cli_doctor_info(doctor, node), default_user);
     struct kw_str text = {0};
     if (kw_redis_len(default_user) == 0 && info_is(doctor, node, "aof_enabled", "1"))
-        kw_cli_doctor_add_skipped(doctor, "The default user on %s, because ACL GETUSER failed on that node.", address);
+        kw_cli_line_add(&doctor->skipped, "The default user on %s, because ACL GETUSER failed on that node.", address);
     if (risk == NULL) return;
     kw_str_printf(&text, "%s would lose data at its next start. %s", address, risk);
     kw_cli_doctor_add(doctor, KW_FAULT_RESTART, text.data, NULL, NULL);
@@ -253,8 +253,8 @@ static void check_setting(struct kw_cli_doctor *doctor, const char *name, const 
         if (reply == NULL) continue;
         const char *actual = kw_redis_string(kw_redis_at(reply, 1));
         if (kw_redis_len(reply) != 2) {
-            kw_cli_doctor_add_skipped(doctor, "'%s' on %s, because the node does not report it.", name,
-                                      pool->nodes[i].topo->addr);
+            kw_cli_line_add(&doctor->skipped, "'%s' on %s, because the node does not report it.", name,
+                            pool->nodes[i].topo->addr);
         } else if (!kw_node_config_matches(name, stored, actual)) {
             kw_str_clear(&detail);
             kw_str_printf(&detail, "%s is '%s' instead of '%s'", name, actual, stored);
@@ -269,7 +269,7 @@ static void check_settings(struct kw_cli_doctor *doctor) {
     if (doctor->pool->meta == NULL) return;
     redisReply *stored = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
     if (stored == NULL) {
-        kw_cli_doctor_add_skipped(doctor, "Stored Redis settings, because the metadata service did not return them.");
+        kw_cli_line_add(&doctor->skipped, "Stored Redis settings, because the metadata service did not return them.");
         return;
     }
     for (size_t i = 0; i + 1 < kw_redis_len(stored); i += 2) {
@@ -308,9 +308,9 @@ static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *
     if (kw_write_probe_explain(failure) != NULL)
         kw_str_append_text(&error, failure);
     else if (strncmp(failure, "NOPERM", 6) == 0)
-        kw_cli_doctor_add_skipped(doctor, "Writes on %s, because SETRANGE is denied on that node.", node->topo->addr);
+        kw_cli_line_add(&doctor->skipped, "Writes on %s, because SETRANGE is denied on that node.", node->topo->addr);
     const char *info = kw_cli_doctor_info(doctor, (unsigned)(node - doctor->pool->nodes));
-    if (error.len == 0 && info != NULL && strstr(info, "keyway_lease_unsaved:1") != NULL)
+    if (error.len == 0 && strstr(info, "keyway_lease_unsaved:1") != NULL)
         kw_str_append_text(&error, KW_WRITE_PROBE_UNSAVED);
     check_users(doctor, node, slot, &error);
     if (error.len > 0) {

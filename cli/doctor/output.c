@@ -170,10 +170,7 @@ static const struct fault_texts {
 static void add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
                 struct kw_str *command) {
     KW_ASSERT(fault < KW_FAULTS && fault_texts[fault].code != NULL);
-    if (doctor->count == doctor->capacity) {
-        doctor->capacity = doctor->capacity * 2 + 16;
-        doctor->findings = kw_realloc(doctor->findings, doctor->capacity * sizeof(*doctor->findings));
-    }
+    doctor->findings = kw_realloc(doctor->findings, (doctor->count + 1) * sizeof(*doctor->findings));
     doctor->findings[doctor->count++] = (struct kw_cli_finding){
         .fault = fault,
         .subject = kw_strdup(subject),
@@ -204,14 +201,6 @@ void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault faul
     if (command != NULL) kw_str_vprintf(&text, command, args);
     va_end(args);
     add(doctor, fault, at->addr, detail, &text);
-}
-
-void kw_cli_doctor_add_skipped(struct kw_cli_doctor *doctor, const char *fmt, ...) {
-    va_list args;
-    va_start(args, fmt);
-    kw_str_vprintf(&doctor->skipped, fmt, args);
-    va_end(args);
-    kw_str_append_text(&doctor->skipped, "\n");
 }
 
 /* ---- Grouping */

@@ -203,7 +203,7 @@ static void on_key(void *ctx, const struct kw_cli_key *key) {
 
 static void check_keys(struct kw_cli_doctor *doctor) {
     struct kw_cli_key_scan scan = {
-        .queries = {[TYPE] = "TYPE", [TTL] = "PTTL", [SIZE] = "MEMORY USAGE"},
+        .queries = {[TYPE] = "TYPE %b", [TTL] = "PTTL %b", [SIZE] = "MEMORY USAGE %b"},
         .query_count = 3,
         .share = SAMPLE_SHARE,
         .max_keys = SAMPLE_KEYS,
@@ -217,7 +217,7 @@ static void check_keys(struct kw_cli_doctor *doctor) {
     doctor->sampled = kw_cli_keys_scan(doctor->pool, pool->primaries, pool->shard_count, &scan);
     for (unsigned i = 0; i < pool->shard_count; i++) {
         const struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[i]];
-        if (node->rejects_scan) kw_cli_doctor_add_skipped(doctor, "Keys of shard %u: %s", node->shard, node->error);
+        if (node->rejects_scan) kw_cli_line_add(&doctor->skipped, "Keys of shard %u: %s", node->shard, node->error);
     }
 }
 

@@ -20,7 +20,6 @@
 #include "cli/connect/key_names.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
-#include "cli/import/cutover.h"
 #include "cli/import/job.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
@@ -32,34 +31,31 @@ enum { COPY = 1, VERIFY = 2 }; /* actions */
 static bool switches, reverse, dry_run;
 static struct kw_import_options options = {.noun = "export", .share = KW_IMPORT_DEFAULT_SHARE};
 
-struct export {
-    struct kw_cli_context *cli; /* borrowed */
+static struct {
     struct kw_cli_naming naming;
     bool is_moving;                  /* a change was moving keys when the families were last read */
     bool has_new_names;              /* the job's keys still have those of an earlier list */
     struct kw_cli_redis_node target; /* for commands on the entire server */
-};
+} export;
 
 /* ---- Names */
 
-static bool to_target(struct kw_import_job *job, unsigned *database, struct kw_arg stored, struct kw_str *out) {
-    const struct export *export = job->options->ctx;
-    int number = kw_cli_naming_database(&export->naming, stored);
+static bool to_target(unsigned *database, struct kw_arg stored, struct kw_str *out) {
+    int number = kw_cli_naming_database(&export.naming, stored);
     if (number < 0) return false;
     *database = (unsigned)number;
     char *buffer = kw_malloc(stored.len + 1);
-    struct kw_arg name = number == 0 ? kw_families_restore_any(export->naming.families, stored.data, stored.len, buffer)
+    struct kw_arg name = number == 0 ? kw_families_restore_any(export.naming.families, stored.data, stored.len, buffer)
                                      : kw_namespace_restore(kw_namespace_get(*database), stored.data, stored.len, NULL);
     kw_str_append(out, name.data, name.len);
     kw_free(buffer);
     return true;
 }
 
-static bool to_source(struct kw_import_job *job, unsigned *database, struct kw_arg name, struct kw_str *out) {
-    const struct export *export = job->options->ctx;
+static bool to_source(unsigned *database, struct kw_arg name, struct kw_str *out) {
     const struct kw_namespace *space = kw_namespace_get(*database);
     *database = 0;
-    if (space == NULL) return kw_cli_naming_store(export->naming.families, name, out);
+    if (space == NULL) return kw_cli_naming_store(export.naming.families, name, out);
     kw_namespace_append_stored(space, &name, out);
     return true;
 }
@@ -79,37 +75,36 @@ static uint32_t hash_unlearned(const struct kw_families *families) {
 }
 
 /* Unlike a proxy's list, the metadata service's is never behind the nodes. Returns NULL, or why it cannot be read. */
-static const char *read_families(struct export *export) {
+static const char *read_families(void) {
     static char why[160];
-    struct kw_cli_meta_link *meta = export->cli->pool.meta;
+    struct kw_cli_meta_link *meta = kw_cli.pool.meta;
     if (meta == NULL) return NULL;
     redisReply *change = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_CHANGE, NULL);
     if (change == NULL) return meta->error;
-    export->is_moving = kw_starts_with(change->str, change->len, "move ");
+    export.is_moving = kw_starts_with(change->str, change->len, "move ");
     freeReplyObject(change);
     redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
     if (lines == NULL) return meta->error;
     struct kw_families *families = kw_families_new(kw_redis_string(lines), why, sizeof(why));
     freeReplyObject(lines);
     if (families == NULL) return why;
-    export->has_new_names |= !kw_arg_same(kw_families_encoded(families), kw_families_encoded(export->naming.families));
-    kw_families_free(export->naming.families);
-    export->naming.families = families;
+    export.has_new_names |= !kw_arg_same(kw_families_encoded(families), kw_families_encoded(export.naming.families));
+    kw_families_free(export.naming.families);
+    export.naming.families = families;
     return NULL;
 }
 
 /* While keys move, most reads of the queued keys would be rejected. */
 static bool reload_mapping(struct kw_import_job *job) {
-    struct export *export = job->options->ctx;
-    const char *error = read_families(export);
-    uint32_t mapping = hash_unlearned(export->naming.families);
-    if (export->has_new_names || mapping != job->mapping) kw_import_remap(job, mapping);
-    export->has_new_names = false;
+    const char *error = read_families();
+    uint32_t mapping = hash_unlearned(export.naming.families);
+    if (export.has_new_names || mapping != job->mapping) kw_import_remap(job, mapping);
+    export.has_new_names = false;
     if (error != NULL)
         kw_import_show_status(job, "Waiting for the key families, which cannot be read: %s", error);
-    else if (export->is_moving)
+    else if (export.is_moving)
         kw_import_show_status(job, "Waiting for the keys of a family to move.");
-    return error == NULL && !export->is_moving;
+    return error == NULL && !export.is_moving;
 }
 
 /* ---- The cutover */
@@ -147,10 +142,10 @@ static bool cut_over(struct kw_import_job *job) {
 
 /* ---- Running */
 
-static bool open_target(struct export *export) {
+static bool open_target(void) {
     enum kw_cli_redis_kind kind;
-    if (kw_cli_redis_node_open_at(&export->target, options.target, &options.target_login, TIMEOUT_MS) != 0 ||
-        kw_cli_redis_node_kind(&export->target, &kind) != 0)
+    if (kw_cli_redis_node_open_at(&export.target, options.target, &options.target_login, TIMEOUT_MS) != 0 ||
+        kw_cli_redis_node_kind(&export.target, &kind) != 0)
         return false;
     if (kind != KW_CLI_REDIS_SINGLE)
         kw_report_error("The target %s is a %s. Pass the address of a standalone Redis or Valkey server.",
@@ -159,8 +154,8 @@ static bool open_target(struct export *export) {
 }
 
 /* The keys in the state file get their names from this list. */
-static bool load_families(struct export *export) {
-    const char *error = read_families(export);
+static bool load_families(void) {
+    const char *error = read_families();
     if (error != NULL) kw_report_error("Cannot read the key families: %s", error);
     return error == NULL;
 }
@@ -211,33 +206,28 @@ static int print_plan(const struct kw_import_job *job) {
     return KW_EXIT_OK;
 }
 
-static int run_job(struct kw_import_job *job, const struct export *export) {
-    char done[NAME_SIZE];
+static int run_job(struct kw_import_job *job) {
     unsigned long long keys = 0;
     /* A read-only cluster has been replaced, so the target may have newer data. */
-    options.overwrites = reverse && kw_import_read_only_value(export->target.link) != 0 &&
+    options.overwrites = reverse && kw_import_read_only_value(export.target.link) != 0 &&
                          kw_import_read_only_value(job->sources[0].source) == 0;
-    claim_databases(job, export->cli->proxy);
+    claim_databases(job, kw_cli.proxy);
     if (options.inspect != NULL) return kw_import_verify(job);
     if (options.overwrites) claim_old_databases(job);
     if (dry_run) return print_plan(job);
     kw_import_job_run(job);
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++)
         keys += (unsigned long long)kw_cli_link_number(job->targets[i], "DBSIZE", 0);
-    (void)snprintf(done, sizeof(done), "Point your clients at %s.", options.target);
-    int code = kw_import_job_report(job, keys, done);
-    kw_import_switch_report(job);
-    return code;
+    return kw_import_job_report(job, keys);
 }
 
 static int run_export(struct kw_cli_context *cli) {
     static char state[NAME_SIZE], scope[NAME_SIZE];
-    struct export export = {.cli = cli};
     struct kw_import_job job = {0};
     int code = KW_EXIT_FAILED;
-    if (open_target(&export) && kw_cli_naming_read(&export.naming, cli->proxy) &&
+    if (open_target() && kw_cli_naming_read(&export.naming, cli->proxy) &&
         kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command) &&
-        load_families(&export)) {
+        load_families()) {
         (void)snprintf(state, sizeof(state), "keyway-export-%s", options.target);
         (void)snprintf(scope, sizeof(scope), "export-%u-%u", export.naming.databases, export.naming.spread);
         if (options.state == NULL) options.state = state;
@@ -251,11 +241,8 @@ static int run_export(struct kw_cli_context *cli) {
         options.to_source = to_source;
         options.reload_mapping = reload_mapping;
         options.cut_over = switches ? cut_over : NULL;
-        options.retry_ms = KW_IMPORT_SWITCH_RETRY_MS;
         options.json = cli->json;
-        options.ctx = &export;
-        if (kw_import_job_open(&job, &options, cli->pool.topology, NULL)) code = run_job(&job, &export);
-        options.ctx = NULL;
+        if (kw_import_job_open(&job, &options, cli->pool.topology, NULL)) code = run_job(&job);
     }
     kw_import_job_close(&job);
     kw_cli_naming_deinit(&export.naming);

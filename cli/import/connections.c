@@ -130,7 +130,7 @@ bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *a
     return true;
 }
 
-static redisReply *next_reply(struct kw_import_job *job, redisContext *link, const char *address) {
+redisReply *kw_import_reply(struct kw_import_job *job, redisContext *link, const char *address) {
     void *reply = NULL;
     (void)kw_cli_link_flush(link);
     while (link->err == 0 && redisGetReplyFromReader(link, &reply) == REDIS_OK && reply == NULL &&
@@ -143,11 +143,11 @@ static redisReply *next_reply(struct kw_import_job *job, redisContext *link, con
 }
 
 redisReply *kw_import_source_reply(const struct kw_import_key *key) {
-    return next_reply(key->source->job, key->from, key->source->address);
+    return kw_import_reply(key->source->job, key->from, key->source->address);
 }
 
 redisReply *kw_import_target_reply(const struct kw_import_key *key) {
-    return next_reply(key->source->job, key->to, key->source->job->options->target);
+    return kw_import_reply(key->source->job, key->to, key->source->job->options->target);
 }
 
 redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const char *address, const char *format, ...) {
@@ -156,7 +156,7 @@ redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const c
         va_start(args, format);
         (void)redisvAppendCommand(link, format, args);
         va_end(args);
-        redisReply *reply = next_reply(job, link, address);
+        redisReply *reply = kw_import_reply(job, link, address);
         const char *error = kw_redis_error(reply, "");
         bool is_rejected = kw_module_is_rejection(error) || strstr(error, KW_NO_PRIMARY) != NULL;
         if (!is_rejected || kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted()) return reply;

@@ -7,7 +7,6 @@
  * The unreachable value encodes the settings that it replaces. Any later cutover of the same server can therefore
  * print how to restore them, even from another host.
  */
-#include "cli/import/cutover.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,11 +14,13 @@
 
 #include "base/clock.h"
 #include "cli/connect/link.h"
+#include "cli/import/job.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
-enum { PAUSE_MS = 2 * KW_IMPORT_SWITCH_MS, CONFIRM_MS = 2000 };
+enum { SWITCH_MS = 3000 }; /* how long a cutover may pause clients before it gives up */
+enum { PAUSE_MS = 2 * SWITCH_MS, CONFIRM_MS = 2000 };
 
 /* READ_ONLY is added twice if 'min-replicas-max-lag' was 0, which disables that setting. */
 enum { READ_ONLY = KW_IMPORT_READ_ONLY, DEFAULT_LAG_S = 10 };
@@ -180,8 +181,7 @@ static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_im
     if (!settle(job, deadline_ms)) return false;
     if (check != NULL) check(job);
     while (changed < job->count && !kw_import_failed(job)) (void)reject_writes(&job->sources[changed++]);
-    if (!kw_import_failed(job) && settle(job, kw_clock_ms() + KW_IMPORT_SWITCH_MS) &&
-        kw_import_confirm(job, CONFIRM_MS))
+    if (!kw_import_failed(job) && settle(job, kw_clock_ms() + SWITCH_MS) && kw_import_confirm(job, CONFIRM_MS))
         return true;
     while (changed > 0) restore_settings(&job->sources[--changed]);
     return false;
@@ -210,7 +210,7 @@ bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_
     }
     uint64_t begun_ms = kw_clock_ms();
     while (paused < job->count && pause_writes(&job->sources[paused])) paused++;
-    bool good = paused == job->count && make_read_only(job, check, begun_ms + KW_IMPORT_SWITCH_MS);
+    bool good = paused == job->count && make_read_only(job, check, begun_ms + SWITCH_MS);
     while (paused > 0)
         (void)kw_cli_link_succeeds(job->sources[--paused].source, error, sizeof(error), "CLIENT UNPAUSE");
     job->paused_ms = kw_clock_ms() - begun_ms;

@@ -6,7 +6,6 @@
 
 #include "cli/command/command.h"
 #include "cli/connect/redis_node.h"
-#include "cli/import/cutover.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
 #include "cluster/nodes/server_module.h"
@@ -21,13 +20,13 @@ static struct kw_import_options options = {.noun = "import", .share = KW_IMPORT_
 /* ---- Names */
 
 /* The source may be the Redis Cluster behind another Keyway, whose locks must not be copied. */
-static bool to_target(struct kw_import_job *job KW_UNUSED, unsigned *database, struct kw_arg name, struct kw_str *out) {
+static bool to_target(unsigned *database, struct kw_arg name, struct kw_str *out) {
     if (!options.all_databases) *database = into;
     kw_str_append(out, name.data, name.len);
     return !kw_module_is_record(name.data, name.len);
 }
 
-static bool to_source(struct kw_import_job *job KW_UNUSED, unsigned *database, struct kw_arg name, struct kw_str *out) {
+static bool to_source(unsigned *database, struct kw_arg name, struct kw_str *out) {
     if (!options.all_databases) *database = options.database;
     kw_str_append(out, name.data, name.len);
     return true;
@@ -57,30 +56,22 @@ static bool cut_over(struct kw_import_job *job) {
 
 /* ---- Running */
 
-/* Sets `*topology`, which the caller releases, if the source is a cluster. Returns false after reporting an error. */
-static bool inspect_source(const char *address, struct kw_topology **topology) {
+/* Returns false after reporting an error. */
+static bool is_standalone(const char *address) {
     struct kw_cli_redis_node node;
     enum kw_cli_redis_kind kind;
-    unsigned self;
-    bool good = false;
     if (kw_cli_redis_node_open_at(&node, address, &options.source_login, TIMEOUT_MS) != 0) return false;
-    if (is_cluster) {
-        if (kw_cli_redis_node_check(&node) == 0) *topology = kw_cli_redis_node_topology(&node, &self, NULL);
-        good = *topology != NULL;
-    } else if (kw_cli_redis_node_kind(&node, &kind) == 0) {
-        if (kind == KW_CLI_REDIS_KEYWAY) (void)kw_cli_redis_node_reject_keyway(&node);
-        if (kind == KW_CLI_REDIS_CLUSTERED)
-            kw_report_error("The source %s is a Redis Cluster node. Pass --cluster to copy that cluster's keys, or run "
-                            "`keyway-cli attach %s` to use it without copying.",
-                            address, address);
-        good = kind == KW_CLI_REDIS_SINGLE;
-    }
+    bool known = kw_cli_redis_node_kind(&node, &kind) == 0;
+    if (known && kind == KW_CLI_REDIS_KEYWAY) (void)kw_cli_redis_node_reject_keyway(&node);
+    if (known && kind == KW_CLI_REDIS_CLUSTERED)
+        kw_report_error("The source %s is a Redis Cluster node. Pass --cluster to copy that cluster's keys, or run "
+                        "`keyway-cli attach %s` to use it without copying.",
+                        address, address);
     kw_cli_redis_node_close(&node);
-    return good;
+    return known && kind == KW_CLI_REDIS_SINGLE;
 }
 
 static int run_job(struct kw_import_job *job) {
-    char done[NAME_SIZE];
     unsigned long long keys = 0;
     if (switches && !dry_run) check_other_databases(job);
     if (!options.all_databases) (void)kw_import_target_link(job, into);
@@ -90,10 +81,7 @@ static int run_job(struct kw_import_job *job) {
         if (!kw_import_failed(job) && !job->switched) (void)kw_import_read_databases(&job->sources[i], &highest);
         keys += job->sources[i].keys;
     }
-    (void)snprintf(done, sizeof(done), "Point your clients at a proxy, such as %s.", options.target);
-    int code = kw_import_job_report(job, keys, done);
-    kw_import_switch_report(job);
-    return code;
+    return kw_import_job_report(job, keys);
 }
 
 static void select_databases(const char *address) {
@@ -114,9 +102,10 @@ static void select_databases(const char *address) {
 
 static int run_import(struct kw_cli_context *cli) {
     static char proxy[KW_CLI_ADDRESS_SIZE];
-    struct kw_topology *topology = NULL;
+    struct kw_topology *topology =
+        is_cluster ? kw_cli_topology_read(&options.source_login, cli->args[0], TIMEOUT_MS) : NULL;
     struct kw_import_job job = {0};
-    if (!inspect_source(cli->args[0], &topology) || !kw_cli_open_proxy(cli)) {
+    if (!(is_cluster ? topology != NULL : is_standalone(cli->args[0])) || !kw_cli_open_proxy(cli)) {
         kw_topology_unref(topology);
         return KW_EXIT_FAILED;
     }
@@ -129,7 +118,6 @@ static int run_import(struct kw_cli_context *cli) {
     options.to_target = to_target;
     options.to_source = to_source;
     options.cut_over = switches ? cut_over : NULL;
-    options.retry_ms = KW_IMPORT_SWITCH_RETRY_MS;
     options.json = cli->json;
     int code = kw_import_job_open(&job, &options, topology, cli->args[0]) ? run_job(&job) : KW_EXIT_FAILED;
     kw_import_job_close(&job);

@@ -7,7 +7,6 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "cli/import/cutover.h"
 #include "cli/import/job.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
@@ -15,6 +14,7 @@
 #include "cluster/redis_reply.h"
 
 enum { IDLE_MS = 20, POLL_MS = 200, TICK_MS = 1000, CONFIRM_MS = 1000, START_MS = 30000, CUTOVER_LAG_MS = 250 };
+enum { CUTOVER_RETRY_MS = 10000 }; /* between attempts */
 
 /* ---- Main loop */
 
@@ -189,7 +189,7 @@ void kw_import_job_run(struct kw_import_job *job) {
         } else if (is_ready_for_cutover(job)) {
             kw_import_clear_progress(job);
             job->complete = job->switched = options->cut_over(job);
-            retry_at_ms = kw_clock_ms() + (job->needs_mapping ? POLL_MS : options->retry_ms);
+            retry_at_ms = kw_clock_ms() + (job->needs_mapping ? POLL_MS : CUTOVER_RETRY_MS);
         }
     }
     bool was_following = options->cut_over == NULL && !options->no_follow && !kw_import_failed(job);
@@ -223,13 +223,12 @@ bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last) {
 
 /* ---- Opening and closing */
 
-static struct kw_import *add_source(struct kw_import_job *job, const char *address) {
+static void add_source(struct kw_import_job *job, const char *address) {
     struct kw_import *import = &job->sources[job->count++];
     import->job = job;
     import->selected = KW_IMPORT_UNKNOWN;
     (void)snprintf(import->address, sizeof(import->address), "%s", address);
     (void)snprintf(import->cursor, sizeof(import->cursor), "0");
-    return import;
 }
 
 static void add_primaries(struct kw_import_job *job, const struct kw_topology *topology) {
@@ -239,7 +238,7 @@ static void add_primaries(struct kw_import_job *job, const struct kw_topology *t
         for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
             if (topology->owner[slot] == (int)node) job->owners[slot] = (uint16_t)job->count;
         }
-        (void)add_source(job, topology->nodes[node].addr);
+        add_source(job, topology->nodes[node].addr);
     }
     if (topology->owned_slots < KW_SLOT_COUNT)
         kw_import_fail(job,

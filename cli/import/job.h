@@ -82,7 +82,7 @@ struct kw_import_job;
  * Maps a key to the other side: replaces `*database`, and appends the other name to `out`. Returns false if the key is
  * not part of the job. `to_target` also accepts a name that the key had earlier, or has under a newer mapping.
  */
-typedef bool kw_import_map_fn(struct kw_import_job *job, unsigned *database, struct kw_arg name, struct kw_str *out);
+typedef bool kw_import_map_fn(unsigned *database, struct kw_arg name, struct kw_str *out);
 
 /* What a command asks of a job. Strings are borrowed. */
 struct kw_import_options {
@@ -108,16 +108,14 @@ struct kw_import_options {
     void (*inspect)(struct kw_import_key *const *keys, unsigned count);
     /* Optional. Runs before the first write, once the state is saved. */
     void (*prepare)(struct kw_import_job *job);
-    /* Optional. Runs once the job is in sync, and again every `retry_ms` until it returns true or fails the job. */
+    /* Optional. Runs once the job is in sync, and again every 10 seconds until it returns true or fails the job. */
     bool (*cut_over)(struct kw_import_job *job);
-    unsigned retry_ms;
     bool no_follow; /* without `cut_over`: stop once the job is in sync */
 
     const char *state; /* path of the state file; NULL saves no progress */
     const char *scope; /* one word that identifies the mapping; a state file with another one is ignored */
     unsigned share;    /* percentage of a source's time to use */
     bool json;
-    void *ctx; /* for the callbacks */
 };
 
 /* One source: a standalone server, or a primary of a cluster. */
@@ -254,8 +252,8 @@ void kw_import_show_progress(struct kw_import_job *job);
 /* Does the same, and adds a sentence about what is taking long to the lines of the next few seconds. */
 void kw_import_show_status(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
 void kw_import_clear_progress(const struct kw_import_job *job);
-/* Reports the outcome of an import or export of `keys` keys. `done` follows a cutover. Returns an enum kw_exit. */
-int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys, const char *done);
+/* Reports the outcome of an import or export of `keys` keys. Returns an enum kw_exit. */
+int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys);
 
 /* ---- Jobs that write nothing (verify.c, dry_run.c). The second of each pair returns an enum kw_exit. */
 
@@ -299,6 +297,7 @@ redisContext *kw_import_control_link(struct kw_import_job *job);
 bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *address);
 
 /* These return a reply that the caller frees, or NULL after failing the job. Formats are those of hiredis. */
+redisReply *kw_import_reply(struct kw_import_job *job, redisContext *link, const char *address);
 redisReply *kw_import_source_reply(const struct kw_import_key *key);
 redisReply *kw_import_target_reply(const struct kw_import_key *key);
 /* Run a command, and repeat it while a lock or an outage rejects it. `link` may be NULL, and has no replies pending. */
@@ -422,6 +421,26 @@ bool kw_import_close_old_writers(struct kw_import_job *job);
 void kw_import_copy_functions(struct kw_import_job *job);
 /* Appends the name of a library that has other code on the target or, with `or_missing`, is missing. True if found. */
 bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing, struct kw_str *name);
+
+/* ---- The cutover, which finishes a job with no data missing, and its steps (cutover.c) */
+
+/*
+ * Pauses writes on all sources, copies the remaining changes, and makes the sources read-only. The optional `check`
+ * runs during the pause, and prevents the cutover by failing the job. Returns false if the sources are as writable as
+ * before. The job has then failed if a retry cannot help.
+ */
+bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job));
+/* After a cutover, prints that the sources are read-only, and how to undo that. */
+void kw_import_switch_report(const struct kw_import_job *job);
+
+/* Undoes an earlier cutover from the job's target, if there was one. May fail the job. */
+void kw_import_make_target_writable(struct kw_import_job *job);
+
+/* Returns true if a cross-slot transaction has locks on a source. */
+bool kw_import_has_locks(struct kw_import_job *job);
+
+/* Fails the job unless its sources still own all slots. */
+bool kw_import_check_slots(struct kw_import_job *job);
 
 /* ---- State file (checkpoint.c) */
 

@@ -52,10 +52,6 @@ static void add_queue(struct kw_queue queue) {
     found.count = kept;
 }
 
-static redisReply *next_reply(struct kw_import *import, redisContext *link) {
-    return kw_import_source_reply(&(struct kw_import_key){.source = import, .from = link});
-}
-
 /* Sends the queries for the names that look like markers, or reads their replies. */
 static void confirm(struct kw_import *import, redisContext *link, const redisReply *names, bool sends) {
     KW_REDIS_FOREACH (name, names) {
@@ -66,7 +62,7 @@ static void confirm(struct kw_import *import, redisContext *link, const redisRep
                 (void)redisAppendCommand(link, marker->query, name->str, name->len - strlen(marker->suffix));
                 continue;
             }
-            redisReply *reply = next_reply(import, link);
+            redisReply *reply = kw_import_reply(import->job, link, import->address);
             if (kw_redis_text(reply) != NULL && kw_starts_with(reply->str, reply->len, marker->reply)) add_queue(queue);
             freeReplyObject(reply);
         }
@@ -112,7 +108,7 @@ static void measure(struct kw_import *import, unsigned database) {
     const redisReply *names = kw_redis_at(page, 1);
     KW_REDIS_FOREACH (name, names) (void)redisAppendCommand(link, "MEMORY USAGE %b", name->str, name->len);
     KW_REDIS_FOREACH (name, names) {
-        redisReply *reply = next_reply(import, link);
+        redisReply *reply = kw_import_reply(import->job, link, import->address);
         unsigned long long bytes = (unsigned long long)kw_redis_int(reply, 0);
         for (struct kw_import_queue *each = found.list; each < found.list + found.count; each++) {
             if (!has_prefix(&each->queue, name)) continue;
@@ -146,7 +142,7 @@ unsigned kw_import_find_queues(struct kw_import_job *job, const struct kw_import
     unsigned database = 0;
     *queues = found.list;
     /* Only database 0 has families. */
-    if ((job->claimed & 1) == 0 || !job->options->to_source(job, &database, kw_arg_of(""), &job->scratch)) return 0;
+    if ((job->claimed & 1) == 0 || !job->options->to_source(&database, kw_arg_of(""), &job->scratch)) return 0;
     for (unsigned i = 0; i < job->count; i++) search(&job->sources[i], database);
     job->progress.status[0] = '\0';
     if (found.count == 0 || kw_import_failed(job)) return 0;

@@ -41,9 +41,9 @@ struct kw_import_key *kw_import_key_new(struct kw_import *import, unsigned datab
     unsigned into = database;
     kw_str_clear(&job->scratch);
     kw_str_clear(&job->current_name);
-    if (!job->options->to_target(job, &into, name, &job->scratch)) return NULL;
+    if (!job->options->to_target(&into, name, &job->scratch)) return NULL;
     struct kw_arg copy = text_of(&job->scratch);
-    if (!job->options->to_source(job, &(unsigned){into}, copy, &job->current_name)) return NULL;
+    if (!job->options->to_source(&(unsigned){into}, copy, &job->current_name)) return NULL;
     if (!kw_arg_same(name, text_of(&job->current_name))) {
         name = text_of(&job->current_name);
         import = owner_of(job, name);
@@ -64,7 +64,7 @@ struct kw_import_key *kw_import_key_new(struct kw_import *import, unsigned datab
 struct kw_import_key *kw_import_key_of_copy(struct kw_import_job *job, unsigned database, struct kw_arg copy) {
     struct kw_str text = {0};
     struct kw_import_key *key = NULL;
-    if (job->options->to_source(job, &database, copy, &text))
+    if (job->options->to_source(&database, copy, &text))
         key = kw_import_key_new(owner_of(job, text_of(&text)), database, text_of(&text));
     kw_str_deinit(&text);
     return key;

@@ -93,7 +93,7 @@ static void sweep(const struct kw_import_job *job, struct kw_import_key *const *
 static struct kw_import_key *find_original(struct kw_import_job *job, unsigned database, struct kw_arg copy) {
     struct kw_import_key *key = kw_import_key_of_copy(job, database, copy);
     if (key == NULL && job->options->inspect == NULL &&
-        !job->options->to_source(job, &(unsigned){database}, copy, &job->scratch)) {
+        !job->options->to_source(&(unsigned){database}, copy, &job->scratch)) {
         redisReply *reply = kw_import_ask_target(job, job->targets[database], "UNLINK %b", copy.data, copy.len);
         if (kw_redis_is(reply, REDIS_REPLY_ERROR))
             kw_import_fail(job, "Cannot delete a key on %s: %s", job->options->target, reply->str);

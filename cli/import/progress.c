@@ -122,7 +122,7 @@ static void print_databases(const struct kw_import_job *job) {
     }
 }
 
-int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys, const char *done) {
+int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys) {
     const struct kw_import_options *options = job->options;
     struct totals all = sum(job);
     bool failed = report_errors(job), complete = job->complete && !failed;
@@ -133,11 +133,15 @@ int kw_import_job_report(const struct kw_import_job *job, unsigned long long key
     } else if (job->switched || complete) {
         (void)printf("All keys have been copied: %llu", keys);
         print_databases(job);
-        (void)printf(". %s\n", job->switched ? done
-                                             : "Until your clients move, run the same command again to copy later "
-                                               "changes, or add --switch to cut over.");
+        if (job->switched)
+            (void)printf(". Point your clients at %s%s.\n", options->target_is_proxy ? "a proxy, such as " : "",
+                         options->target);
+        else
+            (void)puts(". Until your clients move, run the same command again to copy later changes, or add --switch "
+                       "to cut over.");
     } else if (!failed) {
         (void)printf("The %s is incomplete. Run the same command again to resume.\n", options->noun);
     }
+    kw_import_switch_report(job);
     return complete && (job->switched || options->cut_over == NULL) ? KW_EXIT_OK : KW_EXIT_FAILED;
 }

@@ -5,6 +5,7 @@
  */
 #include <string.h>
 
+#include "base/resp/command_writer.h"
 #include "cli/import/job.h"
 #include "cluster/catalog/command.h"
 #include "cluster/redis_reply.h"
@@ -48,12 +49,10 @@ static void queue_change(struct kw_import *import, int database, struct kw_arg n
 /* Asks the source for the keys of a command that the command table cannot parse. */
 static void queue_unknown(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
     struct kw_str query = {0};
-    kw_str_resp_array(&query, argc + 2);
-    kw_str_resp_text(&query, "COMMAND");
-    kw_str_resp_text(&query, "GETKEYS");
-    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&query, argv[i].data, argv[i].len);
+    kw_resp_command_start(&query, argc, "COMMAND GETKEYS");
+    kw_resp_args(&query, argv, argc);
     (void)redisAppendFormattedCommand(import->source, query.data, query.len);
-    redisReply *reply = kw_import_source_reply(&(struct kw_import_key){.source = import, .from = import->source});
+    redisReply *reply = kw_import_reply(import->job, import->source, import->address);
     const char *error = kw_redis_error(reply, "ERR"); /* a command without keys gets ERR */
     if (strncmp(error, "ERR", 3) != 0)
         kw_import_fail(import->job, "Cannot look up the keys of a command on %s: %s", import->address, error);

@@ -96,13 +96,12 @@ static void progress(void *ctx, unsigned long long seen) {
 
 static void scan(struct ranks *ranks, const unsigned *nodes, unsigned count) {
     struct kw_cli_key_scan scan = {
-        .queries = {"OBJECT FREQ"},
+        .queries = {"OBJECT FREQ %b"},
         .query_count = 1,
         .share = request.share,
         .max_keys = request.sample,
         .on_key = on_key,
         .on_page = progress,
-        .should_stop = kw_cli_screen_interrupted,
         .ctx = ranks,
     };
     kw_cli_screen_catch_signals();

@@ -17,7 +17,7 @@
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
-enum { DEFAULT_TOP = 10, BATCH = 1024, SHOWN_BYTES = 60 };
+enum { DEFAULT_TOP = 10, ROUNDS = 16, SHOWN_BYTES = 60 };
 enum {
     HOT_KEYS = 1000,       /* smaller slots are never reported as skewed */
     HOT_PERCENT = 10,      /* of its shard's keys */
@@ -43,7 +43,6 @@ struct shard {
     unsigned id;
     const struct kw_topo_node *primary; /* borrowed */
     unsigned long long keys, bytes, us;
-    bool has_cpu_stats; /* the server tracks CPU time per slot */
 };
 
 struct map {
@@ -61,44 +60,32 @@ static struct shard *find_shard(const struct map *map, unsigned id) {
 
 /* ---- Counting */
 
-/* Requests the key counts of a shard's next slots, starting at `*at`. Returns the number of commands sent. */
-static unsigned batch_send(const struct map *map, unsigned shard, unsigned *at) {
-    struct kw_cli_pool_node *node = &map->pool->nodes[map->pool->primaries[shard]];
-    unsigned sent = 0;
-    for (; *at < KW_SLOT_COUNT && sent < BATCH && node->link != NULL; (*at)++) {
-        if (map->slots[*at].shard != map->shards[shard].id) continue;
-        (void)redisAppendCommand(node->link, "CLUSTER COUNTKEYSINSLOT %u", *at);
-        sent++;
-    }
-    kw_cli_pool_node_flush(node);
-    return sent;
+/* Returns the primary that owns the slot, or NULL. */
+static struct kw_cli_pool_node *owner_of(const struct map *map, unsigned slot) {
+    int owner = map->pool->topology->owner[slot];
+    return owner >= 0 ? &map->pool->nodes[owner] : NULL;
 }
 
-static void batch_read(struct map *map, unsigned shard, unsigned from, unsigned to) {
-    KW_ASSERT(from <= to && to <= KW_SLOT_COUNT);
-    for (unsigned slot = from; slot < to; slot++) {
-        if (map->slots[slot].shard != map->shards[shard].id) continue;
-        redisReply *reply = kw_cli_pool_node_reply(&map->pool->nodes[map->pool->primaries[shard]]);
-        map->slots[slot].keys = (unsigned long long)kw_redis_int(reply, 0);
-        map->shards[shard].keys += map->slots[slot].keys;
-        map->keys += map->slots[slot].keys;
+static unsigned shard_of(const struct map *map, unsigned slot) {
+    return owner_of(map, slot) != NULL ? owner_of(map, slot)->shard : 0;
+}
+
+/* A round counts every ROUNDS-th slot, which gives each shard its share of the work. */
+static void keys_count(struct map *map, unsigned round) {
+    for (unsigned slot = round; slot < KW_SLOT_COUNT; slot += ROUNDS) {
+        if (shard_of(map, slot) != 0 && owner_of(map, slot)->link != NULL)
+            (void)redisAppendCommand(owner_of(map, slot)->link, "CLUSTER COUNTKEYSINSLOT %u", slot);
+    }
+    for (unsigned i = 0; i < map->pool->count; i++) kw_cli_pool_node_flush(&map->pool->nodes[i]);
+    for (unsigned slot = round; slot < KW_SLOT_COUNT; slot += ROUNDS) {
+        struct slot *at = &map->slots[slot];
+        if (at->shard == 0) continue;
+        redisReply *reply = kw_cli_pool_node_reply(owner_of(map, slot));
+        at->keys = (unsigned long long)kw_redis_int(reply, 0);
+        find_shard(map, at->shard)->keys += at->keys;
+        map->keys += at->keys;
         freeReplyObject(reply);
     }
-}
-
-static void keys_count(struct map *map) {
-    unsigned *at = kw_calloc(map->pool->shard_count + 1, sizeof(*at));
-    unsigned *from = kw_calloc(map->pool->shard_count + 1, sizeof(*from));
-    for (bool more = true; more;) {
-        more = false;
-        for (unsigned i = 0; i < map->pool->shard_count; i++) {
-            from[i] = at[i];
-            more = batch_send(map, i, &at[i]) > 0 || more;
-        }
-        for (unsigned i = 0; i < map->pool->shard_count; i++) batch_read(map, i, from[i], at[i]);
-    }
-    kw_free(at);
-    kw_free(from);
 }
 
 /* Parses CLUSTER SLOT-STATS: [slot, [name, value, ...]], ... "cpu-usec" appears only if the server tracks it. */
@@ -110,7 +97,7 @@ static void parse_slot_stats(struct map *map, const redisReply *stats) {
         struct shard *shard = find_shard(map, map->slots[slot].shard);
         map->slots[slot].us = (unsigned long long)kw_redis_int(us, 0);
         shard->us += map->slots[slot].us;
-        map->has_cpu_stats = shard->has_cpu_stats = true;
+        map->has_cpu_stats = true;
     }
 }
 
@@ -143,9 +130,8 @@ static void fetch_example_keys(struct map *map) {
     for (uint64_t i = 0; i < top; i++) {
         struct slot *slot = &map->slots[i];
         if (slot->keys == 0 || slot->name != NULL) continue;
-        struct kw_cli_pool_node *node =
-            &map->pool->nodes[map->pool->primaries[kw_cli_node_pool_shard_index(map->pool, slot->shard)]];
-        redisReply *reply = kw_cli_pool_node_command(node, "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
+        redisReply *reply =
+            kw_cli_pool_node_command(owner_of(map, slot->slot), "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
         const redisReply *name = kw_redis_at(reply, 0);
         struct kw_str shown = {0};
         if (kw_redis_is(name, REDIS_REPLY_STRING)) kw_cli_keys_format(&shown, name->str, name->len, SHOWN_BYTES);
@@ -230,11 +216,6 @@ static void skew_print(const struct map *map, bool time, struct kw_str *out) {
     }
 }
 
-static unsigned shard_of(const struct map *map, unsigned slot) {
-    int owner = map->pool->topology->owner[slot];
-    return owner >= 0 ? map->pool->nodes[owner].shard : 0;
-}
-
 static void busiest_print(const struct map *map, unsigned width, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {">SLOT", "SHARD", ">USES/S"}};
     for (size_t i = 0; i < map->hot.count; i++) {
@@ -302,7 +283,7 @@ static int inspect(struct map *map, const struct kw_cli_context *cli) {
     }
     for (unsigned i = 0; i < KW_SLOT_COUNT; i++) map->slots[i] = (struct slot){.slot = i, .shard = shard_of(map, i)};
     kw_cli_hot_fetch(&map->hot, map->pool, cli->only_proxy, "HOTSLOTS", top);
-    keys_count(map);
+    for (unsigned round = 0; round < ROUNDS; round++) keys_count(map, round);
     fetch_node_stats(map);
     qsort(map->slots, KW_SLOT_COUNT, sizeof(*map->slots), by_keys);
     fetch_example_keys(map);
@@ -317,7 +298,7 @@ static int inspect(struct map *map, const struct kw_cli_context *cli) {
 static int run(struct kw_cli_context *cli) {
     struct map map = {.pool = &cli->pool};
     int code = inspect(&map, cli);
-    for (unsigned i = 0; map.slots != NULL && i < KW_SLOT_COUNT; i++) kw_free(map.slots[i].name);
+    for (unsigned i = 0; i < KW_SLOT_COUNT; i++) kw_free(map.slots[i].name);
     kw_free(map.slots);
     kw_free(map.shards);
     kw_cli_hot_deinit(&map.hot);

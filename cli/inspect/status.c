@@ -10,7 +10,6 @@
  */
 #include "cli/inspect/status.h"
 
-#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -115,16 +114,6 @@ static json_t *proxy_view_json(const struct kw_cli_status *status, json_t *objec
 
 enum { PROXY_UNRESPONSIVE_MS = 12000 };
 
-static void reason_add(struct kw_cli_status *status, const char *fmt, ...) KW_PRINTF(2, 3);
-
-static void reason_add(struct kw_cli_status *status, const char *fmt, ...) {
-    va_list args;
-    va_start(args, fmt);
-    kw_str_vprintf(&status->reasons, fmt, args);
-    va_end(args);
-    kw_str_append_text(&status->reasons, "\n");
-}
-
 static redisReply *fetch_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (reply == NULL) reply = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
@@ -136,7 +125,8 @@ static redisReply *fetch_status(struct kw_cli_status *status, struct kw_cli_meta
 static redisReply *fetch_list(struct kw_cli_status *status, struct kw_cli_meta_link *link, const char *subcommand) {
     redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ANY, subcommand, NULL);
     if (reply == NULL)
-        reason_add(status, "The output is incomplete, because KEYWAY %s failed: %s", subcommand, link->error);
+        kw_cli_line_add(&status->reasons, "The output is incomplete, because KEYWAY %s failed: %s", subcommand,
+                        link->error);
     return reply;
 }
 
@@ -183,22 +173,23 @@ static void check_members(struct kw_cli_status *status, struct kw_cli_meta_link 
         long long id = kw_redis_map_int(map, "id", 0);
         if (!checked) (void)snprintf(member->error, sizeof(member->error), "not checked: no route from this host");
         if (checked && !member->reachable)
-            reason_add(status, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
+            kw_cli_line_add(&status->reasons, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
         else if (kw_redis_map_int(map, "voter", 1) == 0)
-            reason_add(status, "Metadata node %lld (%s) is not a voting member yet.", id, address);
+            kw_cli_line_add(&status->reasons, "Metadata node %lld (%s) is not a voting member yet.", id, address);
     }
     if (kw_redis_map_int(status->status, "leader", 0) == 0) {
-        reason_add(status, "The metadata service has no leader. Automatic failover and locks are unavailable, and this "
-                           "output may be stale. Check that a majority of the metadata nodes are running.");
+        kw_cli_line_add(&status->reasons,
+                        "The metadata service has no leader. Automatic failover and locks are unavailable, and this "
+                        "output may be stale. Check that a majority of the metadata nodes are running.");
     } else if (strcmp(kw_redis_map_string(status->status, "consistency"), "linearizable") != 0) {
-        reason_add(status, "The metadata leader (%s) is unreachable, so this output may be stale.",
-                   kw_redis_map_string(status->status, "leader_address"));
+        kw_cli_line_add(&status->reasons, "The metadata leader (%s) is unreachable, so this output may be stale.",
+                        kw_redis_map_string(status->status, "leader_address"));
     }
 }
 
 static void add_problems(struct kw_cli_status *status, const char *field) {
     KW_REDIS_FOREACH (problem, kw_redis_map_get(status->status, field))
-        reason_add(status, "%s", kw_redis_string(problem));
+        kw_cli_line_add(&status->reasons, "%s", kw_redis_string(problem));
 }
 
 static void describe_outage(const struct kw_cli_status *status, const redisReply *shard, struct kw_str *out) {
@@ -248,31 +239,32 @@ static void add_down_shards(struct kw_cli_status *status) {
         struct kw_str outage = {0};
         if (kw_redis_map_int(shard, "down", 0) == 0) continue;
         describe_outage(status, shard, &outage);
-        reason_add(status, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s %s",
-                   kw_cli_shard_number(shard), slots, KW_SLOT_COUNT, (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT,
-                   kw_redis_map_string(shard, "address"), outage.data);
+        kw_cli_line_add(&status->reasons, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s %s",
+                        kw_cli_shard_number(shard), slots, KW_SLOT_COUNT,
+                        (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT, kw_redis_map_string(shard, "address"),
+                        outage.data);
         kw_str_deinit(&outage);
     }
 }
 
 static void check_cluster(struct kw_cli_status *status) {
     if (kw_redis_map_int(status->status, "attached", 0) == 0) {
-        reason_add(status, "No cluster is attached. Run `keyway-cli attach HOST:PORT` to attach one.");
+        kw_cli_line_add(&status->reasons, "No cluster is attached. Run `keyway-cli attach HOST:PORT` to attach one.");
         return;
     }
     long long slots = kw_redis_map_int(status->status, "slots", 0);
     if (slots < KW_SLOT_COUNT)
-        reason_add(status, "%lld of %d slots are unassigned, so their keys are unavailable.", KW_SLOT_COUNT - slots,
-                   KW_SLOT_COUNT);
+        kw_cli_line_add(&status->reasons, "%lld of %d slots are unassigned, so their keys are unavailable.",
+                        KW_SLOT_COUNT - slots, KW_SLOT_COUNT);
     KW_REDIS_FOREACH (node, status->nodes) {
         const char *role = kw_redis_map_string(node, "role");
         const char *address = kw_redis_map_string(node, "address");
         if (kw_redis_map_int(node, "busy", 0) == 1)
-            reason_add(status, "Redis %s %s is busy. " KW_CLI_BUSY_ADVICE, role, address);
+            kw_cli_line_add(&status->reasons, "Redis %s %s is busy. " KW_CLI_BUSY_ADVICE, role, address);
         else if (kw_redis_map_int(node, "failed", 0) != 0)
-            reason_add(status, "Redis %s %s has failed.", role, address);
+            kw_cli_line_add(&status->reasons, "Redis %s %s has failed.", role, address);
         else if (kw_redis_map_int(node, "reachable", -1) == 0)
-            reason_add(status, "Redis %s %s is unreachable from the metadata leader.", role, address);
+            kw_cli_line_add(&status->reasons, "Redis %s %s is unreachable from the metadata leader.", role, address);
     }
 }
 
@@ -280,8 +272,8 @@ static void check_proxies(struct kw_cli_status *status) {
     KW_REDIS_FOREACH (proxy, status->proxies) {
         long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
         if (idle_ms >= PROXY_UNRESPONSIVE_MS)
-            reason_add(status, "Proxy %s has not contacted the metadata service for %llds.",
-                       kw_redis_map_string(proxy, "address"), idle_ms / 1000);
+            kw_cli_line_add(&status->reasons, "Proxy %s has not contacted the metadata service for %llds.",
+                            kw_redis_map_string(proxy, "address"), idle_ms / 1000);
     }
 }
 

@@ -42,6 +42,14 @@ void kw_cli_paragraphs_print(struct kw_str *out, const char *mark, const struct 
     }
 }
 
+void kw_cli_line_add(struct kw_str *text, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    kw_str_vprintf(text, fmt, args);
+    va_end(args);
+    kw_str_append_text(text, "\n");
+}
+
 const char *kw_cli_amount_bytes(char out[KW_CLI_AMOUNT_SIZE], unsigned long long bytes) {
     static const char *const units[] = {"B", "KB", "MB", "GB", "TB"};
     double amount = (double)bytes;

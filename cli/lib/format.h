@@ -16,6 +16,9 @@ void kw_cli_paragraph_print(struct kw_str *out, const char *mark, const char *te
 /* Appends each line of `text` as such a paragraph. */
 void kw_cli_paragraphs_print(struct kw_str *out, const char *mark, const struct kw_str *text, unsigned width);
 
+/* Appends a line and its newline to `text`. */
+void kw_cli_line_add(struct kw_str *text, const char *fmt, ...) KW_PRINTF(2, 3);
+
 enum { KW_CLI_AMOUNT_SIZE = 24 };
 
 /* Formats a size such as "1.5 GB", in powers of 1024 like Redis. Returns `out`. */

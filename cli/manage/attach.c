@@ -26,19 +26,17 @@
 
 enum { PROBE_TIMEOUT_MS = 3000, REACH_MS = 1000 };
 
-static int check_cluster_state(const struct kw_cli_redis_node *node) {
-    redisReply *info = kw_cli_redis_node_text(node, "CLUSTER INFO");
+static int check_cluster_state(struct kw_cli_redis_node *node) {
+    const char *info = kw_cli_redis_node_text(node, "CLUSTER INFO");
     if (info == NULL) return kw_cli_redis_node_failure(node);
-    bool ok = kw_redis_info_is(info->str, "cluster_state", "ok");
-    long long assigned = kw_redis_info_number(info->str, "cluster_slots_assigned");
-    freeReplyObject(info);
+    long long assigned = kw_redis_info_number(info, "cluster_slots_assigned");
     if (assigned != KW_SLOT_COUNT) {
         kw_report_error("Cannot attach the cluster: node %s reports that only %lld of %d slots are assigned. Assign "
                         "the remaining slots first.",
                         node->name, assigned, KW_SLOT_COUNT);
         return KW_EINVALID;
     }
-    if (ok) return 0;
+    if (kw_redis_info_is(info, "cluster_state", "ok")) return 0;
     kw_report_error("Cannot attach the cluster: node %s reports that it is down (cluster_state is not ok). Run "
                     "`CLUSTER NODES` on that node to find the failed nodes, and restart them first.",
                     node->name);
@@ -72,10 +70,9 @@ static bool inspect_nodes(const struct kw_topology *topo, const struct kw_cli_lo
 }
 
 static int read_nodes(struct kw_cli_redis_node *node, struct kw_str *text) {
-    unsigned self;
-    struct kw_topology *topo = kw_cli_redis_node_topology(node, &self, text);
+    struct kw_topology *topo = kw_cli_redis_node_topology(node, text);
     if (topo == NULL) return kw_cli_redis_node_failure(node);
-    kw_cli_cluster_nodes_set_host(text, topo->nodes[self].id, topo->nodes[self].host);
+    kw_cli_cluster_nodes_set_host(text, topo->nodes[node->self].id, topo->nodes[node->self].host);
     bool passed = inspect_nodes(topo, &node->login);
     kw_topology_unref(topo);
     return passed ? 0 : KW_EINVALID;

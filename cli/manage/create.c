@@ -53,8 +53,7 @@ static bool knows_only_members(const struct creation *create, const struct kw_to
 }
 
 static bool refresh_member(const struct creation *create, struct member *member) {
-    unsigned self;
-    struct kw_topology *view = kw_cli_redis_node_topology(&member->at, &self, NULL);
+    struct kw_topology *view = kw_cli_redis_node_topology(&member->at, NULL);
     if (view == NULL) return false;
     bool good = view->node_count == 1 || knows_only_members(create, view);
     if (!good) {
@@ -62,16 +61,16 @@ static bool refresh_member(const struct creation *create, struct member *member)
                         "`keyway-cli attach %s`.",
                         member->at.name, member->at.name);
     }
-    memcpy(member->id, view->nodes[self].id, sizeof(member->id));
-    member->is_primary = view->nodes[self].primary;
-    member->slots = view->nodes[self].slot_count;
+    memcpy(member->id, view->nodes[member->at.self].id, sizeof(member->id));
+    member->is_primary = view->nodes[member->at.self].primary;
+    member->slots = view->nodes[member->at.self].slot_count;
     member->known = view->node_count;
     member->complete = view->owned_slots == KW_SLOT_COUNT;
     kw_topology_unref(view);
     return good;
 }
 
-static bool has_no_keys(const struct member *member) {
+static bool has_no_keys(struct member *member) {
     int has_keys = kw_cli_redis_node_reports(&member->at, "INFO keyspace", "\ndb0:");
     if (has_keys > 0)
         kw_report_error(
@@ -189,7 +188,7 @@ static struct kw_seed *seeds; /* owned; from the command line */
 static int seed_count;
 
 static bool wait_until_serving(const struct creation *create) {
-    for (const struct member *member = create->members; member < create->members + create->count;) {
+    for (struct member *member = create->members; member < create->members + create->count;) {
         int serves = kw_cli_redis_node_reports(&member->at, "CLUSTER INFO", "cluster_state:ok");
         if (serves > 0)
             member++;
@@ -202,9 +201,8 @@ static bool wait_until_serving(const struct creation *create) {
 static bool members_have_module(const struct creation *create) {
     bool found = true;
     for (unsigned i = 0; i < create->count && found; i++) {
-        redisReply *info = kw_cli_redis_node_text(&create->members[i].at, "INFO modules");
-        found = info != NULL && kw_cli_require_module(create->members[i].at.name, info->str);
-        freeReplyObject(info);
+        const char *info = kw_cli_redis_node_text(&create->members[i].at, "INFO modules");
+        found = info != NULL && kw_cli_require_module(create->members[i].at.name, info);
     }
     return found;
 }

@@ -124,15 +124,9 @@ static int release(const struct kw_topology *topo, const struct kw_cli_login *lo
 }
 
 static int release_from(const struct kw_cli_context *cli) {
-    struct kw_cli_redis_node node;
-    struct kw_topology *topo = NULL;
-    unsigned self;
-    int code = KW_EXIT_FAILED;
-    if (kw_cli_redis_node_open_at(&node, first_node, &cli->login, NODE_TIMEOUT_MS) != 0) return code;
-    if (kw_cli_redis_node_check(&node) == 0) topo = kw_cli_redis_node_topology(&node, &self, NULL);
-    if (topo != NULL && !is_managed(cli->meta, topo)) code = release(topo, &cli->login);
+    struct kw_topology *topo = kw_cli_topology_read(&cli->login, first_node, NODE_TIMEOUT_MS);
+    int code = topo != NULL && !is_managed(cli->meta, topo) ? release(topo, &cli->login) : KW_EXIT_FAILED;
     kw_topology_unref(topo);
-    kw_cli_redis_node_close(&node);
     return code;
 }
 

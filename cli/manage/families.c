@@ -94,8 +94,7 @@ static void on_key(void *ctx, const struct kw_cli_key *key) {
 }
 
 static void scan_keys(struct check *check) {
-    struct kw_cli_key_scan scan = {
-        .share = share, .on_key = on_key, .should_stop = kw_cli_screen_interrupted, .ctx = check};
+    struct kw_cli_key_scan scan = {.share = share, .on_key = on_key, .ctx = check};
     unsigned *nodes = kw_calloc(check->pool->shard_count + 1, sizeof(*nodes));
     kw_cli_node_pool_choose(check->pool, true, nodes);
     kw_cli_screen_catch_signals();

@@ -39,6 +39,10 @@ enum {
     PUBSUB_QUIET_MS = 2000, /* twice the default of 'topology-refresh' */
 };
 
+enum { DEFAULT_TIMEOUT_S = 600, TIMEOUT_MAX_S = 86400 };
+
+static struct kw_cli_node_options request = {.timeout_s = DEFAULT_TIMEOUT_S}; /* from the command line */
+
 struct addition {
     const struct kw_cli_node_options *options;
     struct kw_cli_cluster cluster; /* owned */
@@ -131,17 +135,16 @@ static bool check_against_primary(const struct addition *add, const char *info) 
     KW_ASSERT(add->primary != NULL);
     struct kw_cli_redis_node primary;
     if (!open_node(&primary, primary_address(add), &add->options->login)) return false;
-    redisReply *primary_info = kw_cli_redis_node_text(&primary, "INFO");
-    bool good = primary_info != NULL && version_check(add, info, primary_info->str) && password_check(add, &primary) &&
+    const char *primary_info = kw_cli_redis_node_text(&primary, "INFO");
+    bool good = primary_info != NULL && version_check(add, info, primary_info) && password_check(add, &primary) &&
                 check_host(add, &primary);
-    freeReplyObject(primary_info);
     kw_cli_redis_node_close(&primary);
     return good;
 }
 
 /* Checks the new node's current role and cluster membership. Sets `has_role`. */
-static bool role_check(struct addition *add, const struct kw_topology *view, unsigned self) {
-    const struct kw_topo_node *node = &view->nodes[self];
+static bool role_check(struct addition *add, const struct kw_topology *view) {
+    const struct kw_topo_node *node = &view->nodes[add->node.self];
     const char *name = add->node.name;
     if (add->primary == NULL && !node->primary) {
         kw_report_error("Node %s is already a replica. If you added its shard earlier, run `keyway-cli rebalance` to "
@@ -149,7 +152,7 @@ static bool role_check(struct addition *add, const struct kw_topology *view, uns
                         name);
     } else if (strcmp(node->id, kw_redis_map_string(add->primary, "id")) == 0) {
         kw_report_error("Node %s is the primary of that shard. Pass the address of a new, empty node.", name);
-    } else if (view->node_count > 1 && !kw_cli_cluster_overlaps(&add->cluster, view, self)) {
+    } else if (view->node_count > 1 && !kw_cli_cluster_overlaps(&add->cluster, view, add->node.self)) {
         kw_report_error("Node %s belongs to another cluster. Check its address, and which cluster this command "
                         "connects to. To reuse the node, remove it from its cluster first.",
                         name);
@@ -174,35 +177,32 @@ static bool check_access(const struct addition *add, struct kw_cli_meta_link *li
 }
 
 static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) {
-    unsigned self;
     if (kw_cli_redis_node_check(&add->node) != 0) return false;
-    struct kw_topology *view = kw_cli_redis_node_topology(&add->node, &self, NULL);
+    struct kw_topology *view = kw_cli_redis_node_topology(&add->node, NULL);
     if (view == NULL) return false;
-    bool good = role_check(add, view, self);
-    (void)snprintf(add->id, sizeof(add->id), "%s", view->nodes[self].id);
+    bool good = role_check(add, view);
+    (void)snprintf(add->id, sizeof(add->id), "%s", view->nodes[add->node.self].id);
     kw_topology_unref(view);
     if (!good || add->has_role) return good;
-    redisReply *info = kw_cli_redis_node_text(&add->node, "INFO");
+    const char *info = kw_cli_redis_node_text(&add->node, "INFO");
     if (info == NULL) return false;
-    kw_cli_warn_versions(add->node.name, info->str);
+    kw_cli_warn_versions(add->node.name, info);
     /* A new shard has keys before it has slots, while the first ones are migrating. */
     bool is_member = kw_cli_cluster_by_id(&add->cluster, add->id) != NULL;
-    if (strstr(info->str, "\ndb0:") != NULL && !(is_member && add->primary == NULL)) {
+    if (strstr(info, "\ndb0:") != NULL && !(is_member && add->primary == NULL)) {
         kw_report_error("Node %s contains keys, but new nodes must be empty. %s", add->node.name,
                         is_member ? "It is already in this cluster, and may be receiving slots. Pass another node."
                                   : "If you do not need its data, run `FLUSHALL` on it.");
-        good = false;
+        return false;
     }
-    good = good && kw_cli_require_module(add->node.name, info->str) &&
-           (add->primary == NULL || check_against_primary(add, info->str));
-    freeReplyObject(info);
-    return good && check_access(add, link);
+    return kw_cli_require_module(add->node.name, info) && (add->primary == NULL || check_against_primary(add, info)) &&
+           check_access(add, link);
 }
 
 /* ---- Joining */
 
 /* Sends CLUSTER MEET to `node` until it knows the new node, or only once. Gossip would take seconds. */
-static bool introduce(const struct addition *add, const struct kw_cli_redis_node *node, bool waits) {
+static bool introduce(const struct addition *add, struct kw_cli_redis_node *node, bool waits) {
     for (;;) {
         int known = kw_cli_redis_node_reports(node, "CLUSTER NODES", add->id);
         if (known != 0) return known > 0;
@@ -251,20 +251,17 @@ static bool start_replication(const struct addition *add) {
 
 /* ---- Synchronizing */
 
-static bool wait_for_sync(const struct addition *add) {
+static bool wait_for_sync(struct addition *add) {
     uint64_t reported_ms = kw_clock_ms();
     for (;;) {
-        redisReply *info = kw_cli_redis_node_text(&add->node, "INFO");
+        const char *info = kw_cli_redis_node_text(&add->node, "INFO");
         if (info == NULL) return false;
-        bool done = kw_redis_info_is(info->str, "master_link_status", "up") &&
-                    kw_redis_info_is(info->str, "master_sync_in_progress", "0") &&
-                    !kw_redis_info_is(info->str, "loading", "1");
-        long long bytes = kw_redis_info_number(info->str, "master_sync_read_bytes");
-        freeReplyObject(info);
-        if (done) return true;
+        if (kw_redis_info_is(info, "master_link_status", "up") &&
+            kw_redis_info_is(info, "master_sync_in_progress", "0") && !kw_redis_info_is(info, "loading", "1"))
+            return true;
         if (kw_clock_ms() - reported_ms >= LOG_PROGRESS_MS) {
             kw_report_progress("Node %s is synchronizing with %s: %lld MB received.", add->node.name,
-                               primary_address(add), bytes / MEGABYTE);
+                               primary_address(add), kw_redis_info_number(info, "master_sync_read_bytes") / MEGABYTE);
             reported_ms = kw_clock_ms();
         }
         if (!kw_cli_node_wait(add->deadline_ms, add->node.name,
@@ -278,7 +275,7 @@ static bool wait_for_sync(const struct addition *add) {
  * while away. A new node has no slots, so this briefly lowers the setting. The command that restores it is already
  * queued behind CLIENT PAUSE, so it runs even if this process dies.
  */
-static void skip_rejoin_delay(const struct addition *add) {
+static void skip_rejoin_delay(struct addition *add) {
     enum { ROUNDS = 20, PAUSE_MS = 150 };
     redisReply *timeout = setting_get(add, "cluster-node-timeout");
     for (int round = 0; timeout != NULL && round < ROUNDS; round++) {
@@ -406,10 +403,9 @@ static bool can_remove(const struct kw_cli_cluster *cluster, const redisReply *n
 static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login) {
     KW_REDIS_FOREACH (at, cluster->nodes) {
         struct kw_cli_redis_node node;
-        unsigned self;
         if (kw_redis_map_int(at, "reachable", -1) == 0) continue;
         if (!open_node(&node, kw_redis_map_string(at, "address"), login)) continue;
-        struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
+        struct kw_topology *view = kw_cli_redis_node_topology(&node, NULL);
         bool responded = view != NULL;
         kw_topology_unref(view);
         kw_cli_redis_node_close(&node);
@@ -479,13 +475,13 @@ static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const st
  * Another server may have taken over a dead node's address. Resetting that is safe only if it is alone with no slots.
  */
 static bool may_be_reset(struct kw_cli_redis_node *node, const char *id) {
-    unsigned self;
-    struct kw_topology *view = kw_cli_redis_node_topology(node, &self, NULL);
+    struct kw_topology *view = kw_cli_redis_node_topology(node, NULL);
     if (view == NULL) return false;
-    bool may = strcmp(view->nodes[self].id, id) == 0 || (view->node_count == 1 && view->nodes[self].slot_count == 0);
+    bool may = strcmp(view->nodes[node->self].id, id) == 0 ||
+               (view->node_count == 1 && view->nodes[node->self].slot_count == 0);
     if (!may)
         kw_report_progress("A different node is now running at %s (ID %s). It was not reset.", node->name,
-                           view->nodes[self].id);
+                           view->nodes[node->self].id);
     kw_topology_unref(view);
     return may;
 }
@@ -525,11 +521,10 @@ static enum reset_result reset(const char *address, const char *id, const struct
 /* Resumes a removal that was interrupted after CLUSTER FORGET but before the reset. */
 static int resume_removal(const struct kw_cli_node_options *options, const struct kw_cli_cluster *cluster) {
     struct kw_cli_redis_node node;
-    unsigned self;
     if (!open_node(&node, options->address, &options->login)) return KW_EXIT_FAILED;
-    struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
-    bool ours = view != NULL && kw_cli_cluster_overlaps(cluster, view, self);
-    const redisReply *listed = view != NULL ? kw_cli_cluster_by_id(cluster, view->nodes[self].id) : NULL;
+    struct kw_topology *view = kw_cli_redis_node_topology(&node, NULL);
+    bool ours = view != NULL && kw_cli_cluster_overlaps(cluster, view, node.self);
+    const redisReply *listed = view != NULL ? kw_cli_cluster_by_id(cluster, view->nodes[node.self].id) : NULL;
     kw_topology_unref(view);
     kw_cli_redis_node_close(&node);
     if (listed != NULL) { /* a reset would skip the checks, and leave the node in the cluster */
@@ -671,12 +666,12 @@ static bool wait_until_rebuilt(struct kw_cli_context *cli, const char *id, uint6
     return done;
 }
 
-static int rebuild(struct kw_cli_context *cli, unsigned timeout_s) {
+static int rebuild(struct kw_cli_context *cli) {
     const redisReply *node = kw_cli_cluster_require(&cli->cluster, cli->args[0]);
     if (node == NULL) return KW_EXIT_FAILED;
     const char *address = kw_redis_map_string(node, "address");
     const char *primary = kw_redis_map_string(kw_cli_cluster_primary(&cli->cluster, node), "address");
-    uint64_t deadline_ms = kw_clock_ms() + timeout_s * 1000ULL;
+    uint64_t deadline_ms = kw_clock_ms() + request.timeout_s * 1000ULL;
     if (cli->dry_run && !start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;
     if (!kw_cli_change("replace the data of %s with a new copy from %s", address, primary)) return KW_EXIT_OK;
     if (!start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;
@@ -691,10 +686,7 @@ static int rebuild(struct kw_cli_context *cli, unsigned timeout_s) {
 
 /* ---- Command */
 
-enum { DEFAULT_TIMEOUT_S = 600, TIMEOUT_MAX_S = 86400 };
 enum { ON_ADD = 1, ON_REMOVE = 2 };
-
-static struct kw_cli_node_options request = {.timeout_s = DEFAULT_TIMEOUT_S};
 
 static const struct kw_cli_option options[] = {
     {"replica-of", "NODE", "Replicate the shard that NODE belongs to (required)", .string = &request.replica_of,
@@ -735,16 +727,12 @@ static int run(struct kw_cli_context *cli) {
     return request.replica_of != NULL ? kw_cli_node_add(cli->meta, &request) : kw_cli_node_remove(cli->meta, &request);
 }
 
-static int run_rebuild(struct kw_cli_context *cli) {
-    return rebuild(cli, request.timeout_s);
-}
-
 static const struct kw_cli_command actions[] = {
     {"add", run, ON_ADD, .check = check_add, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT --replica-of NODE",
      .interrupted = "The node may have joined the cluster, and may still be synchronizing. " KW_CLI_RUN_AGAIN},
     {"remove", run, ON_REMOVE, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
      .interrupted = "Some nodes may still know the node, which may still have its data. " KW_CLI_RUN_AGAIN},
-    {"rebuild", run_rebuild, .options = rebuild_options, .needs = KW_CLI_CLUSTER, .server = KW_CLI_SERVER_NODE,
+    {"rebuild", rebuild, .options = rebuild_options, .needs = KW_CLI_CLUSTER, .server = KW_CLI_SERVER_NODE,
      .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
      .interrupted = "A rebuild that has started continues. Run `keyway-cli status` to follow it."},
     {"config", kw_cli_node_settings_print, .options = kw_cli_node_settings_options, .offline = true},

@@ -59,10 +59,8 @@ static int rebalance(const struct kw_cli_context *cli, const char *without) {
 static bool read_info(const char *address, const struct kw_cli_login *login, struct kw_node_info *info) {
     struct kw_cli_redis_node node;
     if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return false;
-    redisReply *reply = kw_cli_redis_node_text(&node, "INFO");
-    bool responded = reply != NULL;
-    if (responded) (void)kw_node_info_parse(info, reply->str, reply->len);
-    freeReplyObject(reply);
+    bool responded = kw_cli_redis_node_text(&node, "INFO") != NULL;
+    if (responded) (void)kw_node_info_parse(info, node.reply->str, node.reply->len);
     kw_cli_redis_node_close(&node);
     return responded;
 }
