@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/clock.h"
 #include "base/file.h"
 #include "cli/backup/archive.h"
@@ -27,28 +28,22 @@ struct backup {
 };
 
 static bool check_not_restoring(struct kw_cli_context *cli) {
-    struct kw_str id = {0};
-    bool good = kw_backup_read_record(cli, "families", KW_RESTORE_KEY, &id) && id.len == 0;
-    if (id.len > 0)
+    const char *id = kw_backup_read_record(cli, "families", KW_RESTORE_KEY);
+    if (id != NULL && id[0] != '\0')
         kw_report_error("Cannot back up the cluster, because a restore has not finished and the data is incomplete. "
                         "If `keyway-cli restore` is no longer running, run it again.");
-    kw_str_deinit(&id);
-    return good;
+    return id != NULL && id[0] == '\0';
 }
 
 static bool save_metadata(struct kw_cli_context *cli, const struct kw_archive *archive) {
     unsigned limit_ms = cli->meta->limit_ms;
     cli->meta->limit_ms = KW_BACKUP_REPLY_MS;
-    redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
+    const redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
     cli->meta->limit_ms = limit_ms;
-    if (image == NULL) {
-        (void)kw_cli_meta_failed(cli->meta, cli->command);
-        return false;
-    }
+    if (!kw_cli_meta_succeeded(cli, image)) return false;
     int err = kw_file_replace(archive->dir_fd, KW_ARCHIVE_METADATA, image->str, image->len,
                               &(struct kw_file_options){.suffix = ".new", .mode = 0600});
     if (err != 0) kw_report_error("Cannot write to '%s': %s.", archive->path, strerror(errno));
-    freeReplyObject(image);
     return err == 0;
 }
 
@@ -60,34 +55,32 @@ static bool start_download(struct kw_backup_shards *shards, void *ctx) {
 static bool attempt(struct kw_backup_shards *shards, void *ctx) {
     struct backup *backup = ctx;
     struct kw_cli_context *cli = shards->cli;
-    struct kw_str before = {0}, after = {0};
     kw_download_free(backup->download);
     backup->download = NULL;
-    bool good = check_not_restoring(cli) && kw_backup_read_record(cli, "families", KW_FAMILIES_ROW, &before) &&
-                kw_backup_shards_open(shards);
-    if (good) backup->download = kw_download_new(shards);
-    good = backup->download != NULL && kw_backup_pause_and_fork(shards, &backup->pause) &&
-           save_metadata(cli, &backup->archive) && kw_backup_read_record(cli, "families", KW_FAMILIES_ROW, &after) &&
-           (strcmp(before.data, after.data) == 0 || kw_backup_postpone(shards, "the key families have just changed"));
-    kw_str_deinit(&before);
-    kw_str_deinit(&after);
+    const char *families = check_not_restoring(cli) ? kw_backup_read_record(cli, "families", KW_FAMILIES_ROW) : NULL;
+    if (families == NULL) return false;
+    char *before = kw_strdup(families);
+    if (kw_backup_shards_open(shards)) backup->download = kw_download_new(shards);
+    bool good = backup->download != NULL && kw_backup_pause_and_fork(shards, &backup->pause) &&
+                save_metadata(cli, &backup->archive);
+    const char *after = good ? kw_backup_read_record(cli, "families", KW_FAMILIES_ROW) : NULL;
+    good = after != NULL &&
+           (strcmp(before, after) == 0 || kw_backup_postpone(shards, "the key families have just changed"));
+    kw_free(before);
     return good;
 }
 
 /* Records the settings that the CLI checks or applies itself in a restore. It cannot read the metadata image. */
 static bool describe_settings(struct kw_cli_context *cli, json_t *manifest) {
-    struct kw_str value = {0};
     json_t *fixed = json_object();
     kw_cli_json_add(manifest, "{so}", "fixed_settings", fixed);
-    bool good = true;
-    for (size_t i = 0; good && i < KW_ARCHIVE_FIXED_SETTINGS; i++) {
+    for (size_t i = 0; i < KW_ARCHIVE_FIXED_SETTINGS; i++) {
         const struct kw_archive_setting *setting = &kw_archive_fixed_settings[i];
-        good = kw_backup_read_record(cli, "config", setting->name, &value);
-        json_object_set_new(fixed, setting->name, kw_json_text(value.len > 0 ? value.data : setting->fallback));
+        const char *value = kw_backup_read_record(cli, "config", setting->name);
+        if (value == NULL) return false;
+        json_object_set_new(fixed, setting->name, kw_json_text(value[0] != '\0' ? value : setting->fallback));
     }
-    kw_str_deinit(&value);
-    if (!good) return false;
-    redisReply *stored = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "NODECONFIG", "LIST", NULL);
+    const redisReply *stored = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "NODECONFIG", "LIST", NULL);
     kw_cli_json_add(manifest, "{so}", "redis_settings", kw_cli_json_map(stored));
     return kw_cli_meta_succeeded(cli, stored);
 }
@@ -117,12 +110,11 @@ static void print_result(const struct kw_cli_context *cli, const struct kw_archi
 static void record_time(struct kw_cli_context *cli, uint64_t taken_s) {
     char text[24];
     (void)snprintf(text, sizeof(text), "%llu", (unsigned long long)taken_s);
-    redisReply *reply =
+    const redisReply *reply =
         kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_BACKUP_TIME_KEY, text, NULL);
     if (reply == NULL)
         kw_report_error("Warning: Cannot record the time of the backup, so monitoring will not see it: %s",
                         cli->meta->error);
-    freeReplyObject(reply);
 }
 
 static bool looks_like_address(const char *word) {

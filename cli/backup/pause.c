@@ -79,11 +79,9 @@ static bool drain_transactions(struct kw_backup_shards *shards) {
 static bool may_unpause(struct kw_cli_meta_link *meta) {
     unsigned limit_ms = meta->limit_ms;
     meta->limit_ms = META_REPLY_MS;
-    redisReply *ops = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "OPS", NULL);
+    const redisReply *ops = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "OPS", NULL);
     meta->limit_ms = limit_ms;
-    bool none = ops != NULL && kw_redis_len(ops) == 0;
-    freeReplyObject(ops);
-    return none;
+    return ops != NULL && kw_redis_len(ops) == 0;
 }
 
 static bool fork_during_pause(struct kw_backup_shards *shards, struct kw_backup_pause *pause) {

@@ -83,11 +83,9 @@ bool kw_backup_broadcast(struct kw_backup_shards *shards, const char *command) {
     return true;
 }
 
-bool kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key, struct kw_str *value) {
-    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "GET", table, key, NULL);
-    kw_str_clear(value);
-    kw_str_append_text(value, kw_redis_string(reply));
-    return kw_cli_meta_succeeded(cli, reply);
+const char *kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key) {
+    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "GET", table, key, NULL);
+    return kw_cli_meta_succeeded(cli, reply) ? kw_redis_string(reply) : NULL;
 }
 
 /* ---- Slots */
@@ -121,14 +119,11 @@ bool kw_backup_shards_are_unchanged(struct kw_backup_shards *shards) {
 /* ---- Connections */
 
 static bool has_no_operations(struct kw_backup_shards *shards) {
-    struct kw_str change = {0};
-    redisReply *ops = kw_cli_meta_query(shards->cli->meta, "OPS", shards->cli->command);
-    bool good = ops != NULL && (kw_redis_len(ops) == 0 || kw_backup_postpone(shards, moving)) &&
-                kw_backup_read_record(shards->cli, "families", KW_FAMILIES_CHANGE, &change) &&
-                (change.len == 0 || kw_backup_postpone(shards, "the key families are being changed"));
-    freeReplyObject(ops);
-    kw_str_deinit(&change);
-    return good;
+    const redisReply *ops = kw_cli_meta_query(shards->cli->meta, "OPS", shards->cli->command);
+    if (ops == NULL) return false;
+    if (kw_redis_len(ops) > 0) return kw_backup_postpone(shards, moving);
+    const char *change = kw_backup_read_record(shards->cli, "families", KW_FAMILIES_CHANGE);
+    return change != NULL && (change[0] == '\0' || kw_backup_postpone(shards, "the key families are being changed"));
 }
 
 bool kw_backup_shards_open(struct kw_backup_shards *shards) {

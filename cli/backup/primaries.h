@@ -58,8 +58,11 @@ bool kw_backup_broadcast(struct kw_backup_shards *shards, const char *command);
 /* Like kw_backup_broadcast, but an error reply counts only if kw_backup_accepts says so. */
 bool kw_backup_ask(struct kw_backup_shards *shards, const char *command);
 
-/* Stores the value of a metadata record in `value` ("" if it is missing). */
-bool kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key, struct kw_str *value);
+/*
+ * Returns the value of a record in the metadata service ("" if it is missing), or NULL after reporting an error. The
+ * text is valid until the next call on cli->meta.
+ */
+const char *kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key);
 
 /* ---- Forking all primaries at one point in time, while their writes are paused (pause.c) */
 

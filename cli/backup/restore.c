@@ -83,15 +83,13 @@ static bool check_empty(struct kw_backup_shards *shards, const struct kw_archive
         if (visible > 0) keys += visible;
     }
     if (keys == 0 && libraries == 0) return true;
-    struct kw_str restored = {0};
-    bool repeats = kw_backup_read_record(shards->cli, "families", KW_RESTORED_KEY, &restored) &&
-                   strcmp(restored.data, kw_archive_text(archive->manifest, "id")) == 0;
+    const char *restored = kw_backup_read_record(shards->cli, "families", KW_RESTORED_KEY);
+    bool repeats = restored != NULL && strcmp(restored, kw_archive_text(archive->manifest, "id")) == 0;
     kw_report_error("The cluster is not empty: it has %lld key%s and %zu function librar%s. " UNCHANGED " %s", keys,
                     KW_CLI_PLURAL(keys), libraries, libraries == 1 ? "y" : "ies",
                     repeats ? "This backup has already been restored here. Restoring it again with --replace would "
                               "delete every write since then."
                             : "To delete them and restore the backup, pass --replace.");
-    kw_str_deinit(&restored);
     return false;
 }
 
@@ -103,23 +101,21 @@ static bool is_same_setting(const char *a, const char *b) {
 
 /* A proxy that starts later compares these settings itself. A running one would exit or use the wrong key names. */
 static bool check_fixed_settings(struct kw_cli_context *cli, const struct kw_archive *archive) {
-    struct kw_str value = {0};
-    redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
-    bool good = status != NULL, has_proxies = kw_redis_map_int(status, "proxies", 0) > 0;
-    freeReplyObject(status);
-    for (size_t i = 0; good && has_proxies && i < KW_ARCHIVE_FIXED_SETTINGS; i++) {
+    const redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
+    if (kw_redis_map_int(status, "proxies", 0) <= 0) return status != NULL;
+    for (size_t i = 0; i < KW_ARCHIVE_FIXED_SETTINGS; i++) {
         const struct kw_archive_setting *setting = &kw_archive_fixed_settings[i];
         const char *saved = kw_archive_text(json_object_get(archive->manifest, "fixed_settings"), setting->name);
-        good = kw_backup_read_record(cli, "config", setting->name, &value);
-        const char *current = value.len > 0 ? value.data : setting->fallback;
-        if (!good || is_same_setting(saved, current)) continue;
+        const char *current = kw_backup_read_record(cli, "config", setting->name);
+        if (current == NULL) return false;
+        if (current[0] == '\0') current = setting->fallback;
+        if (is_same_setting(saved, current)) continue;
         kw_report_error("The setting '%s' is '%s' in the backup but '%s' in the cluster, and running proxies cannot "
                         "change it. " UNCHANGED " Stop the proxies, restore the backup, and start them with its value.",
                         setting->name, saved, current);
-        good = false;
+        return false;
     }
-    kw_str_deinit(&value);
-    return good;
+    return true;
 }
 
 /* FUNCTION DUMP is the only command that reveals a server's RDB version without needing a key. */
@@ -205,13 +201,15 @@ struct restore {
     uint16_t owners[KW_SLOT_COUNT];   /* shard index by slot */
     unsigned long long keys, expired_keys, unreachable_keys;
     struct kw_families *families; /* owned; those of the backup */
-    struct kw_str unfinished;     /* owned; the backup ID of an interrupted restore, or "" */
+    bool was_interrupted;         /* an earlier restore has not finished */
 };
 
 static bool open_target(struct kw_backup_shards *shards, void *ctx) {
     struct restore *restore = ctx;
-    if (!kw_backup_read_record(shards->cli, "families", KW_RESTORE_KEY, &restore->unfinished)) return false;
-    bool repeats = strcmp(restore->unfinished.data, kw_archive_text(restore->archive.manifest, "id")) == 0;
+    const char *unfinished = kw_backup_read_record(shards->cli, "families", KW_RESTORE_KEY); /* a backup ID */
+    if (unfinished == NULL) return false;
+    restore->was_interrupted = unfinished[0] != '\0';
+    bool repeats = strcmp(unfinished, kw_archive_text(restore->archive.manifest, "id")) == 0;
     return kw_backup_shards_open(shards) && (request.replace || repeats || check_empty(shards, &restore->archive));
 }
 
@@ -259,34 +257,32 @@ static bool mark_finished(struct kw_cli_context *cli) {
 
 /* The nodes reject the names that other families produce, also those of a proxy that has not switched yet. */
 static bool have_families(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
-    struct kw_str change = {0};
-    redisReply *reply = kw_cli_meta_call(shards->cli->meta, KW_CLI_META_LEADER, "FAMILY", "STATE", "keyway-cli", NULL);
+    const redisReply *reply =
+        kw_cli_meta_call(shards->cli->meta, KW_CLI_META_LEADER, "FAMILY", "STATE", "keyway-cli", NULL);
     long long version = kw_redis_int(kw_redis_at(reply, 0), 0);
     bool has_any = kw_redis_string(kw_redis_at(reply, 1))[0] != '\0';
-    bool good = kw_cli_meta_succeeded(shards->cli, reply) &&
-                kw_backup_read_record(shards->cli, "families", KW_FAMILIES_CHANGE, &change) &&
-                kw_backup_broadcast(shards, "INFO keyway");
-    if (change.len > 0) kw_report_error("The key families are being changed.");
-    good = good && change.len == 0;
+    if (!kw_cli_meta_succeeded(shards->cli, reply)) return false;
+    const char *change = kw_backup_read_record(shards->cli, "families", KW_FAMILIES_CHANGE);
+    if (change == NULL) return false;
+    bool good = kw_backup_broadcast(shards, "INFO keyway") && change[0] == '\0';
+    if (change[0] != '\0') kw_report_error("The key families are being changed.");
     for (size_t i = 0; good && i < shards->count; i++) {
         const char *info = kw_redis_string(shards->at[i].reply);
         long long serial = kw_redis_info_number(info, "keyway_families_serial");
         if (strstr(info, "keyway_lease") != NULL && (has_any || serial != 0) && serial != version)
             good = kw_backup_postpone(shards, "the primaries are receiving the key families");
     }
-    kw_str_deinit(&change);
     return good;
 }
 
 static bool load_families(struct restore *restore) {
     char why[160];
-    struct kw_str lines = {0};
-    bool good = kw_backup_retry(&restore->shards, have_families, NULL) &&
-                kw_backup_read_record(restore->shards.cli, "families", KW_FAMILIES_ROW, &lines);
-    restore->families = good ? kw_families_new(lines.data, why, sizeof(why)) : NULL;
+    if (!kw_backup_retry(&restore->shards, have_families, NULL)) return false;
+    const char *lines = kw_backup_read_record(restore->shards.cli, "families", KW_FAMILIES_ROW);
+    if (lines == NULL) return false;
+    restore->families = kw_families_new(lines, why, sizeof(why));
     if (restore->families != NULL) kw_namespace_set_families(restore->families);
-    kw_str_deinit(&lines);
-    return good;
+    return true;
 }
 
 /* Sets a Redis setting on every reachable node. Returns false after printing why a node rejected it. */
@@ -471,7 +467,7 @@ static bool replace_everything(struct restore *restore) {
     const struct kw_archive *archive = &restore->archive;
     if (!record_id(cli, KW_RESTORE_KEY, archive)) return false;
     if (!kw_backup_retry(&restore->shards, has_settled, restore) || !merge_metadata(cli, archive)) {
-        bool unchanged = restore->unfinished.len == 0 && cli->meta->code != KW_EINDOUBT;
+        bool unchanged = !restore->was_interrupted && cli->meta->code != KW_EINDOUBT;
         if (unchanged) (void)mark_finished(cli);
         return false;
     }
@@ -514,7 +510,6 @@ static int run(struct kw_cli_context *cli) {
     if (good) print_result(&restore);
     kw_backup_shards_close(&restore.shards);
     kw_archive_close(&restore.archive);
-    kw_str_deinit(&restore.unfinished);
     kw_namespace_set_families(&kw_families_none);
     kw_families_free(restore.families);
     kw_str_deinit(&description);

@@ -294,14 +294,13 @@ static int parse(struct parser *parser, int argc, char **argv) {
 /* Adds the registered proxies to a target that has none. Returns false after reporting an error. */
 static bool find_proxies(struct kw_cli_meta_link *link, const char *command) {
     struct kw_cli_target *target = &link->target;
-    redisReply *list = kw_cli_meta_query(link, "PROXIES", command);
+    const redisReply *list = kw_cli_meta_query(link, "PROXIES", command);
     if (list == NULL) return false;
     target->proxies = kw_calloc(kw_redis_len(list) + 1, sizeof(*target->proxies));
     KW_REDIS_FOREACH (proxy, list) {
         const char *address = kw_redis_map_string(proxy, "address");
         target->proxy_count += kw_seed_parse(address, strlen(address), &target->proxies[target->proxy_count]);
     }
-    freeReplyObject(list);
     if (target->proxy_count == 0)
         kw_report_error("Command '%s' failed: the metadata service knows no proxy. Start one, or pass --proxy.",
                         command);
@@ -329,11 +328,9 @@ bool kw_cli_open_node_pool(struct kw_cli_context *cli, bool service_optional) {
                                                                        cli->args[0], service_optional, cli->command);
 }
 
-bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, redisReply *reply) {
-    bool succeeded = reply != NULL;
-    if (!succeeded) (void)kw_cli_meta_failed(cli->meta, cli->command);
-    freeReplyObject(reply);
-    return succeeded;
+bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, const redisReply *reply) {
+    if (reply == NULL) (void)kw_cli_meta_failed(cli->meta, cli->command);
+    return reply != NULL;
 }
 
 int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list)) {

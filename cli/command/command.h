@@ -170,8 +170,8 @@ bool kw_cli_open_node_pool(struct kw_cli_context *cli, bool service_optional);
  */
 bool kw_cli_external_apply(const struct kw_cli_context *cli, struct kw_cli_login *login);
 
-/* Frees the result of a call on cli->meta. Returns false after reporting that the call has failed. */
-bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, redisReply *reply);
+/* Checks the result of a call on cli->meta. Returns false after reporting that the call has failed. */
+bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, const redisReply *reply);
 
 /* Sends cli->proxy the KEYWAY subcommand with this command's name, and prints the reply. Returns an enum kw_exit. */
 int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list));

@@ -17,8 +17,8 @@ enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 5, RECONNECT_MS = 2000, IN_SYNC_WA
 
 bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link, const char *command) {
     kw_cli_cluster_deinit(cluster);
-    cluster->nodes = kw_cli_meta_query(link, "NODES", command);
-    if (cluster->nodes != NULL) cluster->shards = kw_cli_meta_query(link, "SHARDS", command);
+    cluster->nodes = kw_cli_meta_keep(link, kw_cli_meta_query(link, "NODES", command));
+    if (cluster->nodes != NULL) cluster->shards = kw_cli_meta_keep(link, kw_cli_meta_query(link, "SHARDS", command));
     if (cluster->shards == NULL) return false;
     if (kw_redis_len(cluster->nodes) > 0) return true;
     kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.", command);
@@ -163,7 +163,7 @@ static const redisReply *find_out_of_sync(const redisReply *nodes, const char *i
 
 bool kw_cli_cluster_wait_in_sync(struct kw_cli_meta_link *link, const char *id) {
     for (uint64_t deadline_ms = kw_clock_ms() + IN_SYNC_WAIT_MS;; kw_process_pause_ms(IN_SYNC_POLL_MS)) {
-        redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
+        const redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
         /* The leader may not have noticed yet that a replica has restarted. */
         bool is_early = id == NULL && kw_clock_ms() < deadline_ms - IN_SYNC_WAIT_MS + RECONNECT_MS;
         const redisReply *behind = find_out_of_sync(nodes, id, is_early);
@@ -173,7 +173,6 @@ bool kw_cli_cluster_wait_in_sync(struct kw_cli_meta_link *link, const char *id) 
                             "`keyway-cli status` to follow its progress.",
                             behind != NULL ? "Replica" : "A",
                             behind != NULL ? kw_redis_map_string(behind, "address") : "replica");
-        freeReplyObject(nodes);
         if (done || expired) return done;
     }
 }

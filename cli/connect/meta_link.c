@@ -56,6 +56,7 @@ void kw_cli_meta_close(struct kw_cli_meta_link *link) {
     if (link == NULL) return;
     set_route(link, false);
     kw_cli_target_deinit(&link->target);
+    freeReplyObject(link->reply);
     kw_free(link);
 }
 
@@ -136,10 +137,9 @@ static bool switch_to_direct(struct kw_cli_meta_link *link) {
 }
 
 bool kw_cli_meta_require_direct(struct kw_cli_meta_link *link, const char *command) {
-    redisReply *status = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
+    const redisReply *status = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
     bool direct = status != NULL && (!link->relayed || switch_to_direct(link));
     if (!direct) (void)kw_cli_meta_failed(link, command);
-    freeReplyObject(status);
     return direct;
 }
 
@@ -309,17 +309,14 @@ static redisReply *exchange(struct kw_cli_meta_link *link, struct call *call, un
     return NULL;
 }
 
-redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
-                                  const size_t *lens, size_t count) {
-    KW_ASSERT(mode != KW_CLI_META_WRITE || !kw_cli_is_dry_run());
-    struct call call = {.mode = mode, .argv = argv, .lens = lens, .count = count};
+/* Returns the reply, which the caller frees, or NULL after setting the error. */
+static redisReply *run_call(struct kw_cli_meta_link *link, struct call *call) {
     uint64_t deadline_ms = kw_clock_ms() + link->limit_ms;
-    if (mode == KW_CLI_META_WRITE) kw_random_hex(call.id, sizeof(call.id));
     for (;;) {
         if (link->relayed && !link->connected && link->target.secret[0] != '\0') (void)search_direct(link);
         uint64_t now = kw_clock_ms();
         redisReply *reply =
-            exchange(link, &call, deadline_ms > now + PAUSE_MS ? (unsigned)(deadline_ms - now) : PAUSE_MS);
+            exchange(link, call, deadline_ms > now + PAUSE_MS ? (unsigned)(deadline_ms - now) : PAUSE_MS);
         if (reply != NULL && reply->type != REDIS_REPLY_ERROR) return reply;
         if (reply != NULL) {
             bool not_relayed = link->relayed && strstr(reply->str, "is not available through the proxy") != NULL;
@@ -336,7 +333,25 @@ redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_met
     }
 }
 
-redisReply *kw_cli_meta_call(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, ...) {
+const redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
+                                        const size_t *lens, size_t count) {
+    KW_ASSERT(mode != KW_CLI_META_WRITE || !kw_cli_is_dry_run());
+    struct call call = {.mode = mode, .argv = argv, .lens = lens, .count = count};
+    if (mode == KW_CLI_META_WRITE) kw_random_hex(call.id, sizeof(call.id));
+    redisReply *reply = run_call(link, &call);
+    freeReplyObject(link->reply); /* not earlier, because the arguments may be part of it */
+    link->reply = reply;
+    return reply;
+}
+
+redisReply *kw_cli_meta_keep(struct kw_cli_meta_link *link, const redisReply *reply) {
+    KW_ASSERT(reply == link->reply);
+    redisReply *kept = link->reply;
+    link->reply = NULL;
+    return kept;
+}
+
+const redisReply *kw_cli_meta_call(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, ...) {
     const char *argv[ARGS_MAX];
     size_t count = 0;
     va_list args;
@@ -372,8 +387,8 @@ int kw_cli_meta_failed(const struct kw_cli_meta_link *link, const char *command)
     return KW_EXIT_FAILED;
 }
 
-redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *subcommand, const char *command) {
-    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, subcommand, NULL);
+const redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *subcommand, const char *command) {
+    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, subcommand, NULL);
     if (reply == NULL) (void)kw_cli_meta_failed(link, command);
     return reply;
 }

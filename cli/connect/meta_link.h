@@ -25,6 +25,7 @@ struct kw_cli_meta_link {
     /* Private. */
     bool searched;                 /* the search for a direct connection is over */
     char direct_error[384];        /* why it failed */
+    redisReply *reply;             /* owned; of the last call, or NULL */
     struct kw_meta_client *client; /* owned; NULL until it is needed */
     unsigned first;                /* index of the node to try first */
     bool connected, all_failed;    /* as the client has reported */
@@ -43,16 +44,19 @@ struct kw_cli_meta_link *kw_cli_meta_open(const struct kw_cli_target_options *op
 void kw_cli_meta_close(struct kw_cli_meta_link *link); /* NULL is allowed */
 
 /*
- * Sends KEYWAY (except with KW_CLI_META_PLAIN) and the arguments up to NULL. Returns the reply, which is never an error
- * and which the caller frees. Otherwise returns NULL and sets `error` and `code`: KW_EUNREACHABLE, KW_ENOTLEADER (no
- * leader), KW_EINDOUBT (outcome unknown), KW_EINVALID (authentication failed), KW_EUNKNOWN, KW_ECONFLICT or
- * KW_EPROTOCOL (rejected).
+ * Sends KEYWAY (except with KW_CLI_META_PLAIN) and the arguments up to NULL. Returns the reply, which is never an
+ * error. It belongs to the link, and is valid until the next call returns. Otherwise returns NULL and sets `error` and
+ * `code`: KW_EUNREACHABLE, KW_ENOTLEADER (no leader), KW_EINDOUBT (outcome unknown), KW_EINVALID (authentication
+ * failed), KW_EUNKNOWN, KW_ECONFLICT or KW_EPROTOCOL (rejected).
  */
-redisReply *kw_cli_meta_call(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, ...);
+const redisReply *kw_cli_meta_call(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, ...);
 
 /* Like kw_cli_meta_call, for `count` binary-safe arguments. `lens` is NULL for C strings. */
-redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
-                                  const size_t *lens, size_t count);
+const redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
+                                        const size_t *lens, size_t count);
+
+/* Takes the result of the last call from the link, so that it outlives the next call. The caller frees it. */
+redisReply *kw_cli_meta_keep(struct kw_cli_meta_link *link, const redisReply *reply);
 
 /*
  * Makes sure that commands go directly to the metadata nodes. Call it before the first step of a change that a proxy
@@ -64,7 +68,7 @@ bool kw_cli_meta_require_direct(struct kw_cli_meta_link *link, const char *comma
 int kw_cli_meta_failed(const struct kw_cli_meta_link *link, const char *command);
 
 /* Sends KEYWAY `subcommand` to the leader. Returns the reply, or NULL after kw_cli_meta_failed. */
-redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *subcommand, const char *command);
+const redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *subcommand, const char *command);
 
 /* The status of one metadata node, as it reports it. */
 struct kw_cli_meta_view {

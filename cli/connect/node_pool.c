@@ -273,33 +273,31 @@ static bool discover_from_proxy(struct kw_cli_node_pool *pool) {
     return found;
 }
 
-redisReply *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool) {
-    if (pool->meta == NULL) return NULL;
-    return kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "families", KW_FAMILIES_ROW, NULL);
+const char *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool) {
+    if (pool->meta == NULL) return "";
+    return kw_redis_string(kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "families", KW_FAMILIES_ROW, NULL));
 }
 
 /* Loads the key families for kw_cli_keys_format. They are kept until the process exits. */
 static void load_families(struct kw_cli_node_pool *pool) {
     char why[160];
-    redisReply *reply = kw_cli_node_pool_families(pool);
     static struct kw_families *families;
-    if (families == NULL) families = kw_families_new(kw_redis_string(reply), why, sizeof(why));
+    if (families == NULL) families = kw_families_new(kw_cli_node_pool_families(pool), why, sizeof(why));
     if (families != NULL) kw_namespace_set_families(families);
-    freeReplyObject(reply);
 }
 
 /* Without a registry, the shards are numbered in slot order. */
 static void load_shard_registry(struct kw_cli_node_pool *pool) {
-    redisReply *reply = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "cluster", KW_SHARD_REGISTRY_KEY, NULL);
+    const redisReply *reply =
+        kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "cluster", KW_SHARD_REGISTRY_KEY, NULL);
     kw_str_append_text(&pool->shard_registry, kw_redis_string(reply));
-    freeReplyObject(reply);
 }
 
 static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
                                bool service_optional, const char *command) {
     pool->meta = kw_cli_meta_open(target, TIMEOUT_MS);
     if (pool->meta == NULL) return false;
-    redisReply *nodes = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "NODES", NULL);
+    redisReply *nodes = kw_cli_meta_keep(pool->meta, kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "NODES", NULL));
     bool good = false;
     if (pool->meta->absent) {
         good = discover_from_proxy(pool) || report_no_topology();

@@ -54,8 +54,8 @@ void kw_cli_node_pool_free_replies(const struct kw_cli_node_pool *pool, redisRep
 /* Sends a command to one node and waits. Returns the reply, which the caller frees, or NULL if the node is gone. */
 redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *format, ...);
 
-/* Returns the key families that the metadata service has stored, or NULL. The caller frees the reply. */
-redisReply *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool);
+/* Returns the key families that the metadata service has stored, or "". The text is valid until its next call. */
+const char *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool);
 
 /*
  * Picks one node per shard for an expensive scan: a connected replica if `replicas` is set and there is one, and

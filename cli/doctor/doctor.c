@@ -42,8 +42,9 @@ static void check_failover_pause(struct kw_cli_doctor *doctor, long long left_ms
 }
 
 static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
-    redisReply *nodes = doctor->nodes = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODES", NULL);
-    doctor->shards = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "SHARDS", NULL);
+    struct kw_cli_meta_link *meta = doctor->pool->meta;
+    redisReply *nodes = doctor->nodes = kw_cli_meta_keep(meta, kw_cli_meta_call(meta, KW_CLI_META_ANY, "NODES", NULL));
+    doctor->shards = kw_cli_meta_keep(meta, kw_cli_meta_call(meta, KW_CLI_META_ANY, "SHARDS", NULL));
     if (nodes == NULL || doctor->shards == NULL)
         kw_cli_line_add(&doctor->skipped, "In-sync sets, because the metadata service did not return them.");
     KW_REDIS_FOREACH (shard, doctor->shards) {
@@ -63,11 +64,11 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
 }
 
 static void check_restore(struct kw_cli_doctor *doctor) {
-    redisReply *id = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "families", KW_RESTORE_KEY, NULL);
+    const redisReply *id =
+        kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "families", KW_RESTORE_KEY, NULL);
     if (id == NULL)
         kw_cli_line_add(&doctor->skipped, "Unfinished restores, because the metadata service did not respond.");
     if (kw_redis_string(id)[0] != '\0') kw_cli_doctor_add(doctor, KW_FAULT_RESTORE, "A restore", NULL, NULL);
-    freeReplyObject(id);
 }
 
 /* Checks the metadata nodes and the proxies. */

@@ -267,7 +267,7 @@ static void check_setting(struct kw_cli_doctor *doctor, const char *name, const 
 
 static void check_settings(struct kw_cli_doctor *doctor) {
     if (doctor->pool->meta == NULL) return;
-    redisReply *stored = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
+    const redisReply *stored = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
     if (stored == NULL) {
         kw_cli_line_add(&doctor->skipped, "Stored Redis settings, because the metadata service did not return them.");
         return;
@@ -275,7 +275,6 @@ static void check_settings(struct kw_cli_doctor *doctor) {
     for (size_t i = 0; i + 1 < kw_redis_len(stored); i += 2) {
         check_setting(doctor, kw_redis_string(stored->element[i]), kw_redis_string(stored->element[i + 1]));
     }
-    freeReplyObject(stored);
 }
 
 /* ---- Writes and scripts */

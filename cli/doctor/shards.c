@@ -28,11 +28,9 @@ enum {
 /* ---- Slots */
 
 static bool is_migrating(const struct kw_cli_doctor *doctor) {
-    redisReply *ops =
-        doctor->pool->meta != NULL ? kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "OPS", NULL) : NULL;
-    bool found = kw_redis_find_map(ops, "kind", "move") != NULL;
-    freeReplyObject(ops);
-    return found;
+    if (doctor->pool->meta == NULL) return false;
+    return kw_redis_find_map(kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "OPS", NULL), "kind", "move") !=
+           NULL;
 }
 
 static void check_slots(struct kw_cli_doctor *doctor) {

@@ -79,14 +79,12 @@ static const char *read_families(void) {
     static char why[160];
     struct kw_cli_meta_link *meta = kw_cli.pool.meta;
     if (meta == NULL) return NULL;
-    redisReply *change = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_CHANGE, NULL);
+    const redisReply *change = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_CHANGE, NULL);
     if (change == NULL) return meta->error;
     export.is_moving = kw_starts_with(change->str, change->len, "move ");
-    freeReplyObject(change);
-    redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
+    const redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
     if (lines == NULL) return meta->error;
     struct kw_families *families = kw_families_new(kw_redis_string(lines), why, sizeof(why));
-    freeReplyObject(lines);
     if (families == NULL) return why;
     export.has_new_names |= !kw_arg_same(kw_families_encoded(families), kw_families_encoded(export.naming.families));
     kw_families_free(export.naming.families);

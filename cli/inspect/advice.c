@@ -15,7 +15,7 @@ redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool) {
     if (pool->meta != NULL) {
         unsigned limit_ms = pool->meta->limit_ms;
         pool->meta->limit_ms = LIMIT_MS;
-        redisReply *reply = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "ADVICE", NULL);
+        redisReply *reply = kw_cli_meta_keep(pool->meta, kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "ADVICE", NULL));
         pool->meta->limit_ms = limit_ms;
         return reply;
     }

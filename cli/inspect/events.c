@@ -96,7 +96,7 @@ static struct position last_position(const redisReply *events) {
 }
 
 /* Queries the leader, because a follower may be behind the events that were already printed. */
-static redisReply *fetch_after(struct kw_cli_meta_link *link, long long id) {
+static const redisReply *fetch_after(struct kw_cli_meta_link *link, long long id) {
     char after[24], count[24];
     (void)snprintf(after, sizeof(after), "%lld", id);
     (void)snprintf(count, sizeof(count), "%d", HISTORY_MAX);
@@ -105,11 +105,10 @@ static redisReply *fetch_after(struct kw_cli_meta_link *link, long long id) {
 
 /* Prints the events after `*last`, and advances it. Returns false if the service did not reply. */
 static bool poll_events(const struct kw_cli_context *cli, struct position *last) {
-    redisReply *events = fetch_after(cli->meta, last->id > 0 ? last->id - 1 : 0);
+    const redisReply *events = fetch_after(cli->meta, last->id > 0 ? last->id - 1 : 0);
     struct position first = position_of(kw_redis_at(events, 0));
     bool rewound = events != NULL && first.id <= last->id && first.time_ms != last->time_ms;
     if (rewound) {
-        freeReplyObject(events);
         events = fetch_after(cli->meta, 0);
     } else if (first.id > last->id + 1) {
         kw_report_error("Missed %lld events, which the history no longer holds.", first.id - last->id - 1);
@@ -119,9 +118,7 @@ static bool poll_events(const struct kw_cli_context *cli, struct position *last)
         if ((rewound ? at.time_ms > last->time_ms : at.id > last->id) && matches(event)) print_event(event, cli->json);
     }
     if (kw_redis_len(events) > 0) *last = last_position(events);
-    bool replied = events != NULL;
-    freeReplyObject(events);
-    return replied;
+    return events != NULL;
 }
 
 static int follow(const struct kw_cli_context *cli, struct position last) {
@@ -139,11 +136,11 @@ static int follow(const struct kw_cli_context *cli, struct position last) {
 /* ---- Command */
 
 /* The history matters most during an outage, so any node's copy will do if there is no leader. */
-static redisReply *fetch_history(struct kw_cli_meta_link *link) {
+static const redisReply *fetch_history(struct kw_cli_meta_link *link) {
     char count[24];
     bool filtered = request.shard != 0 || request.type != NULL;
     (void)snprintf(count, sizeof(count), "%u", filtered ? HISTORY_MAX : request.count + 1);
-    redisReply *events = kw_cli_meta_call(link, KW_CLI_META_LEADER, "HISTORY", "COUNT", count, NULL);
+    const redisReply *events = kw_cli_meta_call(link, KW_CLI_META_LEADER, "HISTORY", "COUNT", count, NULL);
     if (events != NULL || link->code == KW_EPROTOCOL || link->code == KW_EINVALID) return events;
     events = kw_cli_meta_call(link, KW_CLI_META_ANY, "HISTORY", "COUNT", count, NULL);
     if (events != NULL) kw_report_error("The metadata leader is unreachable, so the latest events may be missing.");
@@ -151,11 +148,10 @@ static redisReply *fetch_history(struct kw_cli_meta_link *link) {
 }
 
 static int run(struct kw_cli_context *cli) {
-    redisReply *events = fetch_history(cli->meta);
+    const redisReply *events = fetch_history(cli->meta);
     if (events == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     struct position last = last_position(events);
     size_t printed = print_events(events, request.count, cli->json);
-    freeReplyObject(events);
     if (request.follow) return follow(cli, last);
     if (printed == 0 && !cli->json) (void)puts("No events.");
     return KW_EXIT_OK;

@@ -43,7 +43,7 @@ static redisReply *query_proxy(const char *address, const char *subcommand, unsi
 
 unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand, unsigned limit,
                           void (*add)(void *ctx, const redisReply *row), void *ctx, unsigned *missing) {
-    redisReply *list = NULL;
+    const redisReply *list = NULL;
     unsigned responded = 0;
     *missing = 0;
     if (proxy == NULL && pool->proxy[0] != '\0') proxy = pool->proxy;
@@ -58,7 +58,6 @@ unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, cons
         *missing += rows == NULL;
         freeReplyObject(rows);
     }
-    freeReplyObject(list);
     return responded;
 }
 

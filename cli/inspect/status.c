@@ -115,19 +115,19 @@ static json_t *proxy_view_json(const struct kw_cli_status *status, json_t *objec
 enum { PROXY_UNRESPONSIVE_MS = 12000 };
 
 static redisReply *fetch_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
-    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
+    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (reply == NULL) reply = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
     if (reply == NULL) (void)snprintf(status->error, sizeof(status->error), "%s", link->error);
-    return reply;
+    return kw_cli_meta_keep(link, reply);
 }
 
 /* Fetches a list from any metadata node. A failure adds a reason. */
 static redisReply *fetch_list(struct kw_cli_status *status, struct kw_cli_meta_link *link, const char *subcommand) {
-    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ANY, subcommand, NULL);
+    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ANY, subcommand, NULL);
     if (reply == NULL)
         kw_cli_line_add(&status->reasons, "The output is incomplete, because KEYWAY %s failed: %s", subcommand,
                         link->error);
-    return reply;
+    return kw_cli_meta_keep(link, reply);
 }
 
 /* Queries each member, and returns true if any responds. Behind a proxy, one that asks for the secret is running. */
@@ -149,10 +149,8 @@ static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_
 }
 
 static bool is_proxy(struct kw_cli_meta_link *link) {
-    redisReply *info = kw_cli_meta_call(link, KW_CLI_META_PLAIN, "INFO", "metadata", NULL);
-    bool found = strstr(kw_redis_string(info), "\nmeta_configured:") != NULL;
-    freeReplyObject(info);
-    return found;
+    const redisReply *info = kw_cli_meta_call(link, KW_CLI_META_PLAIN, "INFO", "metadata", NULL);
+    return strstr(kw_redis_string(info), "\nmeta_configured:") != NULL;
 }
 
 /* Returns false if this host reaches only a proxy. Having no route to the members says nothing about their health. */

@@ -277,13 +277,12 @@ static void proxy_connect(struct top *top, const char *address) {
 }
 
 static void proxies_find(struct top *top) {
-    redisReply *list =
+    const redisReply *list =
         top->cli->pool.meta != NULL ? kw_cli_meta_call(top->cli->pool.meta, KW_CLI_META_ANY, "PROXIES", NULL) : NULL;
     for (size_t i = 0; i < kw_redis_len(list) && top->cli->only_proxy == NULL; i++)
         proxy_connect(top, kw_redis_map_string(kw_redis_at(list, i), "address"));
     const char *only = top->cli->only_proxy != NULL ? top->cli->only_proxy : top->cli->pool.proxy;
     if (only[0] != '\0') proxy_connect(top, only);
-    freeReplyObject(list);
 }
 
 static int compare_sources(const void *a, const void *b) {

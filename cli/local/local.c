@@ -35,6 +35,19 @@
 #include "cli/manage/node_config.h"
 #include "cluster/redis_reply.h"
 
+#define DEFAULT_DIR ".keyway/local"
+
+enum { DEFAULT_SHARDS = 3, DEFAULT_REPLICAS = 1, DEFAULT_META = 3, DEFAULT_TIMEOUT_S = 60 };
+
+static struct kw_cli_local_options request = {
+    .dir = DEFAULT_DIR,
+    .shards = DEFAULT_SHARDS,
+    .replicas = DEFAULT_REPLICAS,
+    .meta = DEFAULT_META,
+    .port = KW_CLI_LOCAL_PROXY_PORT,
+    .timeout_s = DEFAULT_TIMEOUT_S,
+};
+
 /* ---- up */
 
 enum { PROXY_TIMEOUT_MS = 5000 };
@@ -133,17 +146,17 @@ static void library_load(const struct kw_cli_local_state *state) {
     redisFree(proxy);
 }
 
-static int cluster_up(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
-    uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
+static int cluster_up(struct kw_cli_local_state *state) {
+    uint64_t deadline_ms = kw_clock_ms() + request.timeout_s * 1000ULL;
     uint64_t since_ms = 0; /* for a proxy that was already running, any registration counts */
     struct started started = {.proxy = !kw_process_alive(&state->proxy)};
     int rc = started.proxy ? kw_cli_local_proxy_check_port(state) : 0;
     if (rc == 0) rc = kw_cli_local_metas_check(state); /* before starting anything */
     if (rc == 0) rc = start_backends(state, &started, deadline_ms);
-    if (rc == 0) rc = start_spares(state, options->spares, &started, deadline_ms);
+    if (rc == 0) rc = start_spares(state, request.spares, &started, deadline_ms);
     if (rc == 0 && started.proxy) {
         since_ms = kw_clock_ms();
-        rc = kw_cli_local_proxy_start(state, &started.survey, options->bind);
+        rc = kw_cli_local_proxy_start(state, &started.survey, request.bind);
     }
     if (rc == 0) rc = kw_cli_local_proxy_wait(state, &started.survey, deadline_ms);
     if (rc == 0) rc = kw_cli_local_wait_registered(state, since_ms, deadline_ms);
@@ -154,10 +167,16 @@ static int cluster_up(struct kw_cli_local_state *state, const struct kw_cli_loca
     return rc;
 }
 
-static int local_up(const struct kw_cli_local_options *options) {
+static int up(struct kw_cli_context *cli KW_UNUSED) {
     struct kw_cli_local_state state = {0};
-    if (kw_file_create_directories(options->dir, 0755) != 0 || realpath(options->dir, state.dir) == NULL) {
-        kw_report_error("Cannot create directory %s: %s.", options->dir, strerror(errno));
+    if (request.shards * (1 + request.replicas) > KW_CLI_LOCAL_NODES_MAX) {
+        kw_report_error("Too many nodes: --shards %u with --replicas %u exceeds the limit of %d Redis nodes.",
+                        request.shards, request.replicas, KW_CLI_LOCAL_NODES_MAX);
+        return KW_EXIT_USAGE;
+    }
+    if (!kw_cli_change("start the local cluster in %s", request.dir)) return KW_EXIT_OK;
+    if (kw_file_create_directories(request.dir, 0755) != 0 || realpath(request.dir, state.dir) == NULL) {
+        kw_report_error("Cannot create directory %s: %s.", request.dir, strerror(errno));
         return KW_EXIT_FAILED;
     }
     /* The proxy and the metadata nodes inherit their login. */
@@ -165,13 +184,13 @@ static int local_up(const struct kw_cli_local_options *options) {
     if (user != NULL) (void)setenv(KW_CLI_USER_ENV, user, 1);
     int lock = kw_cli_local_acquire(state.dir, "write to");
     if (lock < 0) return KW_EXIT_FAILED;
-    int rc = kw_cli_local_plan(&state, options);
-    if (rc == 0 && !options->no_module) kw_cli_local_find_module(state.module);
+    int rc = kw_cli_local_plan(&state, &request);
+    if (rc == 0 && !request.no_module) kw_cli_local_find_module(state.module);
     if (rc == 0 && state.module[0] == '\0' && state.meta_count > 0) {
         kw_report_error("The metadata service requires the Keyway module. To run the proxy alone, pass --meta 0.");
         rc = KW_EINVALID;
     }
-    if (rc == 0) rc = cluster_up(&state, options);
+    if (rc == 0) rc = cluster_up(&state);
     close(lock);
     return rc == 0 ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
@@ -188,10 +207,10 @@ static int data_remove(const struct kw_cli_local_state *state) {
     return 0;
 }
 
-static int local_down(const struct kw_cli_local_options *options) {
+static int down(struct kw_cli_context *cli KW_UNUSED) {
     struct kw_cli_local_state state;
-    if (realpath(options->dir, state.dir) == NULL) {
-        (void)printf("Nothing is running: directory %s does not exist.\n", options->dir);
+    if (realpath(request.dir, state.dir) == NULL) {
+        (void)printf("Nothing is running: directory %s does not exist.\n", request.dir);
         return KW_EXIT_OK;
     }
     int rc = kw_cli_local_state_load(&state);
@@ -199,7 +218,7 @@ static int local_down(const struct kw_cli_local_options *options) {
         (void)printf("Nothing is running: there is no local cluster in %s.\n", state.dir);
         return KW_EXIT_OK;
     }
-    if (!kw_cli_change("stop the local cluster in %s%s", state.dir, options->wipe ? " and delete its data" : ""))
+    if (!kw_cli_change("stop the local cluster in %s%s", state.dir, request.wipe ? " and delete its data" : ""))
         return KW_EXIT_OK;
     int lock = kw_cli_local_acquire(state.dir, "lock");
     if (lock < 0) return KW_EXIT_FAILED;
@@ -208,7 +227,7 @@ static int local_down(const struct kw_cli_local_options *options) {
         kw_report_error("Cannot read the state file in %s: the file is corrupt or was not written by keyway-cli.",
                         state.dir);
     if (rc == 0) rc = kw_cli_local_stop_all(&state);
-    if (rc == 0 && options->wipe) {
+    if (rc == 0 && request.wipe) {
         rc = data_remove(&state);
         if (rc == 0)
             (void)printf("Deleted the cluster's data.\n");
@@ -221,19 +240,7 @@ static int local_down(const struct kw_cli_local_options *options) {
 
 /* ---- Command line */
 
-#define DEFAULT_DIR ".keyway/local"
-
-enum { DEFAULT_SHARDS = 3, DEFAULT_REPLICAS = 1, DEFAULT_META = 3, DEFAULT_TIMEOUT_S = 60 };
-
 enum { ON_UP = 1, ON_DOWN = 2, ON_STATUS = 4 };
-static struct kw_cli_local_options request = {
-    .dir = DEFAULT_DIR,
-    .shards = DEFAULT_SHARDS,
-    .replicas = DEFAULT_REPLICAS,
-    .meta = DEFAULT_META,
-    .port = KW_CLI_LOCAL_PROXY_PORT,
-    .timeout_s = DEFAULT_TIMEOUT_S,
-};
 
 static bool check_dir(const char *dir) {
     if (strlen(dir) < PATH_MAX) return true;
@@ -283,18 +290,6 @@ static const struct kw_cli_option options[] = {
     KW_CLI_JSON_OPTION(ON_STATUS),
     {0},
 };
-
-static int up(struct kw_cli_context *cli KW_UNUSED) {
-    if (request.shards * (1 + request.replicas) <= KW_CLI_LOCAL_NODES_MAX)
-        return kw_cli_change("start the local cluster in %s", request.dir) ? local_up(&request) : KW_EXIT_OK;
-    kw_report_error("Too many nodes: --shards %u with --replicas %u exceeds the limit of %d Redis nodes.",
-                    request.shards, request.replicas, KW_CLI_LOCAL_NODES_MAX);
-    return KW_EXIT_USAGE;
-}
-
-static int down(struct kw_cli_context *cli KW_UNUSED) {
-    return local_down(&request);
-}
 
 static int status(struct kw_cli_context *cli) {
     return kw_cli_local_status(request.dir, cli->json);

@@ -254,10 +254,9 @@ int kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_
     struct kw_seed source = {"127.0.0.1", state->nodes[survey->source].port};
     struct kw_cli_login login = kw_cli_node_settings_login();
     struct kw_cli_node_list nodes = {&source, 1, &login};
-    redisReply *status = kw_cli_meta_query(link, "STATUS", "local up");
+    const redisReply *status = kw_cli_meta_query(link, "STATUS", "local up");
     bool good = status != NULL && (kw_redis_map_int(status, "attached", 0) != 0 ||
                                    kw_cli_attach(link, &nodes, KW_CLI_ATTACH_NEW | KW_CLI_ATTACH_QUIET) == KW_EXIT_OK);
-    freeReplyObject(status);
     kw_cli_meta_close(link);
     return good ? 0 : KW_EPROTOCOL;
 }
@@ -267,7 +266,7 @@ static const char *check_registration(const struct kw_cli_local_state *state, st
                                       uint64_t since_ms) {
     char port[8];
     (void)snprintf(port, sizeof(port), ":%u", (unsigned)state->proxy_port);
-    redisReply *proxies = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROXIES", NULL);
+    const redisReply *proxies = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROXIES", NULL);
     uint64_t age_ms = kw_clock_ms() - since_ms;
     const char *why = proxies == NULL ? link->error : "the proxy has not registered";
     KW_REDIS_FOREACH (proxy, proxies) {
@@ -275,7 +274,6 @@ static const char *check_registration(const struct kw_cli_local_state *state, st
         long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
         if (colon != NULL && strcmp(colon, port) == 0 && idle_ms >= 0 && (uint64_t)idle_ms <= age_ms) why = NULL;
     }
-    freeReplyObject(proxies);
     return why;
 }
 

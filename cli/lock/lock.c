@@ -75,11 +75,9 @@ static bool check_run(struct kw_cli_context *cli) {
     return false;
 }
 
-/* Returns the integer in the reply and frees it. Returns 0 for nil, and -1 if the call failed. */
-static long long take_number(redisReply *reply) {
-    long long number = reply != NULL ? kw_redis_int(reply, 0) : -1;
-    freeReplyObject(reply);
-    return number;
+/* Returns the integer in the reply, 0 for nil, or -1 if the call failed. */
+static long long number_of(const redisReply *reply) {
+    return reply != NULL ? kw_redis_int(reply, 0) : -1;
 }
 
 /* Returns 1, 0 if the lock is lost, or -1 if the request failed. */
@@ -88,8 +86,8 @@ static long long renew(struct claim *claim, uint64_t lease_ms) {
     char lease[NUMBER_SIZE];
     uint64_t sent_ms = kw_cli_job_now_ms();
     (void)snprintf(lease, sizeof(lease), "%llu", (unsigned long long)lease_ms);
-    long long held = take_number(kw_cli_meta_call(claim->link, KW_CLI_META_PLAIN, "LOCK", "RENEW", claim->name, "OWNER",
-                                                  claim->owner, "PX", lease, NULL));
+    long long held = number_of(kw_cli_meta_call(claim->link, KW_CLI_META_PLAIN, "LOCK", "RENEW", claim->name, "OWNER",
+                                                claim->owner, "PX", lease, NULL));
     if (held > 0) claim->renewed_ms = sent_ms;
     return held;
 }
@@ -104,10 +102,10 @@ static long long try_acquire(struct claim *claim, unsigned wait_ms, const char *
     (void)snprintf(wait, sizeof(wait), "%u", wait_ms);
     unsigned patience_ms = PATIENCE_LEASES * request.lease_ms;
     claim->link->block_ms = wait_ms < patience_ms ? wait_ms : patience_ms;
-    redisReply *reply = kw_cli_meta_call(claim->link, KW_CLI_META_PLAIN, "LOCK", "ACQUIRE", claim->name, "OWNER",
-                                         claim->owner, "PX", lease, "REQ", id, "WAIT", wait, NULL);
+    const redisReply *reply = kw_cli_meta_call(claim->link, KW_CLI_META_PLAIN, "LOCK", "ACQUIRE", claim->name, "OWNER",
+                                               claim->owner, "PX", lease, "REQ", id, "WAIT", wait, NULL);
     claim->link->block_ms = 0;
-    long long token = take_number(reply);
+    long long token = number_of(reply);
     /* The grant may be old by the time that it arrives, so the lease is counted from a renewal. */
     long long held = token > 0 ? renew(claim, request.lease_ms) : token;
     return held > 0 ? token : held;
@@ -171,8 +169,8 @@ static void release_claim(struct claim *claim, uint64_t hold_until_ms) {
     uint64_t now_ms = kw_cli_job_now_ms();
     long long result = now_ms < hold_until_ms
                            ? renew(claim, hold_until_ms - now_ms)
-                           : take_number(kw_cli_meta_call(claim->link, KW_CLI_META_PLAIN, "LOCK", "RELEASE",
-                                                          claim->name, "OWNER", claim->owner, "ALL", NULL));
+                           : number_of(kw_cli_meta_call(claim->link, KW_CLI_META_PLAIN, "LOCK", "RELEASE", claim->name,
+                                                        "OWNER", claim->owner, "ALL", NULL));
     if (result < 0)
         kw_report_error("Warning: Cannot %s lock '%s', so it expires with its lease. Last error: %s",
                         now_ms < hold_until_ms ? "extend" : "release", claim->name, claim->link->error);
@@ -224,7 +222,7 @@ static const struct kw_cli_option options[] = {
     {0},
 };
 
-static redisReply *fetch_info(const struct kw_cli_context *cli) {
+static const redisReply *fetch_info(const struct kw_cli_context *cli) {
     return kw_cli_meta_call(cli->meta, KW_CLI_META_PLAIN, "LOCK", "INFO", cli->args[0], NULL);
 }
 
@@ -251,7 +249,7 @@ static void list_row_json(struct kw_str *out, const redisReply *row) {
 static bool list_read(struct kw_cli_context *cli, struct kw_cli_table *table, struct kw_str *out) {
     char cursor[24] = "0";
     do {
-        redisReply *reply =
+        const redisReply *reply =
             kw_cli_meta_call(cli->meta, KW_CLI_META_PLAIN, "LOCK", "LIST", cursor, "COUNT", "1000", NULL);
         const redisReply *rows = kw_redis_at(reply, 1);
         if (reply == NULL) return false;
@@ -262,7 +260,6 @@ static bool list_read(struct kw_cli_context *cli, struct kw_cli_table *table, st
                 list_row(table, rows->element[i]);
         }
         (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(reply, 0)));
-        freeReplyObject(reply);
     } while (cursor[0] != '\0' && strcmp(cursor, "0") != 0);
     return true;
 }
@@ -323,7 +320,7 @@ static json_t *info_json(const redisReply *lock) {
 }
 
 static int info(struct kw_cli_context *cli) {
-    redisReply *lock = fetch_info(cli);
+    const redisReply *lock = fetch_info(cli);
     if (lock == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     if (cli->json)
         kw_cli_json_print(lock->type == REDIS_REPLY_NIL ? json_null() : info_json(lock));
@@ -331,7 +328,6 @@ static int info(struct kw_cli_context *cli) {
         (void)puts("The lock is free and has no waiters.");
     else
         info_print(lock);
-    freeReplyObject(lock);
     return KW_EXIT_OK;
 }
 
@@ -342,12 +338,10 @@ static bool release_owner(struct kw_cli_meta_link *link, const char *name, const
     const char *argv[] = {"LOCK", "RELEASE", name, "OWNER", owner, "ALL"};
     const size_t lens[] = {4, 7, strlen(name), 5, owner_len, 3};
     if (!kw_cli_change("release lock '%s' for owner '%s'", name, owner)) return true;
-    redisReply *reply = kw_cli_meta_call_argv(link, KW_CLI_META_PLAIN, argv, lens, KW_ARRAY_LEN(argv));
-    if (reply == NULL) return false;
+    if (kw_cli_meta_call_argv(link, KW_CLI_META_PLAIN, argv, lens, KW_ARRAY_LEN(argv)) == NULL) return false;
     (void)printf("Released lock '%s' for owner '", name);
     (void)fwrite(owner, 1, owner_len, stdout);
     (void)fputs("'.\n", stdout);
-    freeReplyObject(reply);
     return true;
 }
 
@@ -368,7 +362,7 @@ static int release_listed(struct kw_cli_context *cli, const redisReply *claims) 
 }
 
 static int release(struct kw_cli_context *cli) {
-    redisReply *lock = fetch_info(cli);
+    redisReply *lock = kw_cli_meta_keep(cli->meta, fetch_info(cli));
     if (lock == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     int count = release_listed(cli, kw_redis_map_get(lock, "held_by"));
     /* Remove a waiter only if --owner names it. Otherwise the next waiter should get the lock. */
@@ -412,13 +406,12 @@ static int watch(struct kw_cli_context *cli) {
     struct kw_str last = {0};
     struct kw_str line = {0};
     while (ferror(stdout) == 0) {
-        redisReply *lock = fetch_info(cli);
+        const redisReply *lock = fetch_info(cli);
         line.len = 0;
         if (lock == NULL)
             kw_str_printf(&line, "unknown: %s", cli->meta->error);
         else
             state_line(lock, &line);
-        freeReplyObject(lock);
         if (last.data == NULL || strcmp(last.data, line.data) != 0) {
             print_timestamp();
             (void)printf("%s\n", line.data);

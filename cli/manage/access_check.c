@@ -87,11 +87,10 @@ bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, con
     KW_ASSERT(count > 0);
     if (!kw_cli_meta_require_direct(link, command)) return false;
     struct check check = {command, nodes, count, kw_calloc(count + 1, sizeof(bool))};
-    redisReply *status = kw_cli_meta_query(link, "STATUS", command);
+    const redisReply *status = kw_cli_meta_query(link, "STATUS", command);
     bool passed = status != NULL;
     KW_REDIS_FOREACH (member, kw_redis_map_get(status, "members"))
         passed = passed && check_member(&check, member, link->target.secret);
-    freeReplyObject(status);
     kw_free(check.warned);
     return passed;
 }

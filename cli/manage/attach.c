@@ -125,25 +125,23 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
 static void shards_show(struct kw_cli_meta_link *link, long long version) {
     struct kw_str out = {0};
     (void)kw_cli_cluster_wait_in_sync(link, NULL);
-    redisReply *shards = kw_cli_meta_call(link, KW_CLI_META_LEADER, "SHARDS", NULL);
-    redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
+    redisReply *shards = kw_cli_meta_keep(link, kw_cli_meta_call(link, KW_CLI_META_LEADER, "SHARDS", NULL));
+    const redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
     (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n", kw_redis_len(shards),
                  KW_CLI_PLURAL(kw_redis_len(shards)), kw_redis_len(nodes), KW_CLI_PLURAL(kw_redis_len(nodes)), version);
     unsigned columns = kw_cli_screen_width();
     kw_cli_status_shards_print(shards, nodes, columns, &out);
     kw_cli_output(&out);
     freeReplyObject(shards);
-    freeReplyObject(nodes);
 }
 
 static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text, bool is_quiet) {
     const char *option = replace ? "REPLACE" : NULL;
     if (!kw_cli_change("attach the cluster%s", replace ? ", replacing any other that is attached" : ""))
         return KW_EXIT_OK;
-    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
+    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
     if (reply == NULL) return kw_cli_meta_failed(link, "attach");
     if (!is_quiet) shards_show(link, kw_redis_int(reply, 0));
-    freeReplyObject(reply);
     return KW_EXIT_OK;
 }
 
@@ -195,15 +193,13 @@ static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_l
 
 /* Returns true if it has set the value. */
 static bool set_if_absent(struct kw_cli_meta_link *link, const char *name, const char *value) {
-    redisReply *reply =
+    const redisReply *reply =
         kw_cli_meta_call(link, KW_CLI_META_WRITE, "PUT", "config", name, value, "EXPECT", "ABSENT", NULL);
     if (reply == NULL && link->code != KW_ECONFLICT) {
         kw_report_error("Cannot set '%s' for the cluster: %s. Run `KEYWAY CONFIG SET %s %s` on a proxy.", name,
                         link->error, name, value);
     }
-    bool is_set = reply != NULL;
-    freeReplyObject(reply);
-    return is_set;
+    return reply != NULL;
 }
 
 /* Direct subscribers would miss the messages of spread channels, so any sign of one keeps the broadcast. */

@@ -52,24 +52,19 @@ static int report_detached(const redisReply *failures) {
 
 static int send_detach(struct kw_cli_meta_link *link) {
     if (!kw_cli_change("detach the cluster and restore Redis Cluster's built-in failover")) return KW_EXIT_OK;
-    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);
-    int code = reply != NULL ? report_detached(reply) : kw_cli_meta_failed(link, "detach");
-    freeReplyObject(reply);
-    return code;
+    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);
+    return reply != NULL ? report_detached(reply) : kw_cli_meta_failed(link, "detach");
 }
 
 static int detach(const struct kw_cli_context *cli) {
     struct kw_cli_meta_link *link = cli->meta;
-    redisReply *status = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
+    const redisReply *status = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(link, "detach");
-    int code = KW_EXIT_FAILED;
     if (kw_redis_map_int(status, "attached", 0) == 0) {
         kw_report_error("Cannot detach: no cluster is attached.");
-    } else if (cli->yes || cli->dry_run || confirm(status)) {
-        code = send_detach(link);
+        return KW_EXIT_FAILED;
     }
-    freeReplyObject(status);
-    return code;
+    return cli->yes || cli->dry_run || confirm(status) ? send_detach(link) : KW_EXIT_FAILED;
 }
 
 /* ---- Without the metadata service */
@@ -81,7 +76,7 @@ static bool is_managed(struct kw_cli_meta_link *link, const struct kw_topology *
     struct kw_cli_cluster cluster = {0};
     bool managed = false;
     link->limit_ms = META_TIMEOUT_MS;
-    cluster.nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
+    cluster.nodes = kw_cli_meta_keep(link, kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL));
     for (unsigned i = 0; i < topo->node_count && !managed; i++) {
         managed = kw_cli_cluster_by_id(&cluster, topo->nodes[i].id) != NULL;
     }

@@ -108,8 +108,8 @@ static void report_success(const struct kw_cli_context *cli, const char *old, co
 
 /* ---- Request */
 
-static redisReply *send_failover(struct kw_cli_meta_link *link, const redisReply *primary, const redisReply *to,
-                                 bool force) {
+static const redisReply *send_failover(struct kw_cli_meta_link *link, const redisReply *primary, const redisReply *to,
+                                       bool force) {
     KW_ASSERT(!kw_cli_is_dry_run());
     const char *argv[5] = {"FAILOVER", kw_redis_map_string(primary, "id")};
     size_t count = 2;
@@ -138,10 +138,9 @@ static int fail_over(const struct kw_cli_context *cli, const redisReply *primary
     }
     if (!announce(cli, primary, to)) return KW_EXIT_OK;
     uint64_t begun_ms = kw_clock_ms();
-    redisReply *reply = send_failover(cli->meta, primary, to, cli->force);
+    const redisReply *reply = send_failover(cli->meta, primary, to, cli->force);
     uint64_t took_ms = kw_clock_ms() - begun_ms;
     if (reply == NULL) return report_rejection(cli->meta, old, has_reachable_replica(&cli->cluster, primary));
-    freeReplyObject(reply);
     int code = KW_EXIT_FAILED;
     if (kw_cli_cluster_read(&now, cli->meta, "failover")) {
         const char *promoted = kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(&cli->cluster, primary));
@@ -180,7 +179,8 @@ static int pause_failover(struct kw_cli_context *cli) {
     time_t until = (time_t)(kw_clock_wall_us() / 1000000 + pause_s);
     if (!kw_cli_change("pause automatic failover")) return KW_EXIT_OK;
     (void)snprintf(ms, sizeof(ms), "%llu", pause_s * 1000ULL);
-    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "PAUSE", pause_s ? ms : NULL, NULL);
+    const redisReply *reply =
+        kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "PAUSE", pause_s ? ms : NULL, NULL);
     if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     if (gmtime_r(&until, &utc) != NULL) (void)strftime(end, sizeof(end), "%Y-%m-%dT%H:%M:%SZ", &utc);
     if (cli->json)
@@ -193,10 +193,9 @@ static int pause_failover(struct kw_cli_context *cli) {
 
 static int resume_failover(struct kw_cli_context *cli) {
     if (!kw_cli_change("resume automatic failover")) return KW_EXIT_OK;
-    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "RESUME", NULL);
+    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "RESUME", NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     bool was_paused = kw_redis_int(reply, 0) != 0;
-    freeReplyObject(reply);
     if (cli->json)
         kw_cli_json_print(json_pack("{sb sb}", "paused", false, "was_paused", was_paused));
     else

@@ -195,9 +195,7 @@ static int print_json(const struct check *check) {
 static bool families_read(struct check *check) {
     struct kw_str lines = {0};
     char why[200];
-    redisReply *stored = kw_cli_node_pool_families(check->pool);
-    kw_str_append_text(&lines, kw_redis_string(stored));
-    freeReplyObject(stored);
+    kw_str_append_text(&lines, kw_cli_node_pool_families(check->pool));
     if (extra_families.len > 0) kw_str_printf(&lines, "%s%s", lines.len > 0 ? "\n" : "", extra_families.data);
     check->families = kw_families_new(lines.len ? lines.data : "", why, sizeof(why));
     kw_str_deinit(&lines);

@@ -37,27 +37,24 @@ static int report_file_exists(const char *path) {
 static int backup(struct kw_cli_context *cli) {
     const char *path = cli->args[0];
     if (!cli->force && access(path, F_OK) == 0) return report_file_exists(path);
-    redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
+    const redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     long long index = kw_redis_map_int(status, "applied_index", 0);
-    freeReplyObject(status);
-    redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
+    const redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
     if (image == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
-    int code = KW_EXIT_FAILED;
     if (image->type != REDIS_REPLY_STRING || image->len == 0) {
         kw_report_error("Cannot create the backup: metadata node %s returned an invalid response.", cli->meta->node);
-    } else if (kw_file_replace(AT_FDCWD, path, image->str, image->len,
-                               &(struct kw_file_options){.exclusive = !cli->force}) == 0) {
-        (void)printf("Saved %s: %zu bytes, up to Raft log index %lld, from metadata node %s.\n", path,
-                     (size_t)image->len, index, cli->meta->node);
-        code = KW_EXIT_OK;
-    } else if (errno == EEXIST) {
-        code = report_file_exists(path);
-    } else {
-        kw_report_error("Cannot write '%s': %s.", path, strerror(errno));
+        return KW_EXIT_FAILED;
     }
-    freeReplyObject(image);
-    return code;
+    if (kw_file_replace(AT_FDCWD, path, image->str, image->len, &(struct kw_file_options){.exclusive = !cli->force}) !=
+        0) {
+        if (errno == EEXIST) return report_file_exists(path);
+        kw_report_error("Cannot write '%s': %s.", path, strerror(errno));
+        return KW_EXIT_FAILED;
+    }
+    (void)printf("Saved %s: %zu bytes, up to Raft log index %lld, from metadata node %s.\n", path, (size_t)image->len,
+                 index, cli->meta->node);
+    return KW_EXIT_OK;
 }
 
 /* Returns the file's contents, which the caller frees with kw_free, or NULL after reporting an error. */
@@ -92,20 +89,18 @@ static void tables_print(struct kw_cli_meta_link *link) {
     static const char *const tables[] = {"config", "scripts", "families", "proxies", "operations", "sessions", "locks"};
     const char *separator = "  ";
     for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
-        redisReply *count = kw_cli_meta_call(link, KW_CLI_META_ANY, "COUNT", tables[i], NULL);
-        if (count == NULL) continue;
+        const redisReply *count = kw_cli_meta_call(link, KW_CLI_META_ANY, "COUNT", tables[i], NULL);
         if (kw_redis_int(count, 0) > 0) {
             (void)printf("%s%lld %s", separator, kw_redis_int(count, 0), tables[i]);
             separator = ", ";
         }
-        freeReplyObject(count);
     }
     if (separator[0] == ',') (void)fputc('\n', stdout);
 }
 
 static int result_print(struct kw_cli_context *cli, size_t len) {
     (void)printf("Restored %zu bytes from %s.\n", len, cli->args[0]);
-    redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
+    const redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) {
         kw_report_error("The restore succeeded, but the summary is unavailable: %s", cli->meta->error);
         return KW_EXIT_OK;
@@ -116,7 +111,6 @@ static int result_print(struct kw_cli_context *cli, size_t len) {
     (void)printf("  %lld shard%s, %lld node%s, %lld slots, slot map version %lld\n", shards, KW_CLI_PLURAL(shards),
                  nodes, KW_CLI_PLURAL(nodes), kw_redis_map_int(status, "slots", 0),
                  kw_redis_map_int(status, "map_version", 0));
-    freeReplyObject(status);
     tables_print(cli->meta);
     return KW_EXIT_OK;
 }
@@ -131,7 +125,7 @@ static int restore(struct kw_cli_context *cli) {
     }
     const char *argv[] = {"RESTORE", bytes};
     const size_t lens[] = {7, len};
-    redisReply *reply = kw_cli_meta_call_argv(cli->meta, KW_CLI_META_ONCE, argv, lens, KW_ARRAY_LEN(argv));
+    const redisReply *reply = kw_cli_meta_call_argv(cli->meta, KW_CLI_META_ONCE, argv, lens, KW_ARRAY_LEN(argv));
     kw_free(bytes);
     if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     return result_print(cli, len);
@@ -201,13 +195,12 @@ static int finish_change(struct kw_cli_context *cli) {
 /* In a dry run, checks that there is a leader, and a member `id` unless that is NULL. Otherwise the leader checks. */
 static bool is_plausible(struct kw_cli_context *cli, const char *id) {
     if (!cli->dry_run) return true;
-    redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
+    const redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
     if (status == NULL) return false;
     bool found = id == NULL;
     KW_REDIS_FOREACH (member, kw_redis_map_get(status, "members"))
         found = found || kw_redis_map_int(member, "id", 0) == strtoll(id, NULL, 10);
     if (!found) kw_report_error("No metadata node has ID %s. Run `keyway-cli meta list` to list them.", id);
-    freeReplyObject(status);
     return found;
 }
 
@@ -216,7 +209,7 @@ static int add(struct kw_cli_context *cli) {
     if (!id_parse(cli->args[0], id) || !address_check(cli->args[1])) return KW_EXIT_USAGE;
     if (!is_plausible(cli, NULL)) return KW_EXIT_FAILED;
     if (!kw_cli_change("add metadata node %s (%s)", id, cli->args[1])) return KW_EXIT_OK;
-    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "ADD", id, cli->args[1], NULL);
+    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "ADD", id, cli->args[1], NULL);
     if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     (void)printf("Metadata node %s (%s) is now a voting member.\n\n", id, cli->args[1]);
     return finish_change(cli);
@@ -227,7 +220,7 @@ static int remove_member(struct kw_cli_context *cli) {
     if (!id_parse(cli->args[0], id)) return KW_EXIT_USAGE;
     if (!is_plausible(cli, id)) return KW_EXIT_FAILED;
     if (!kw_cli_change("remove metadata node %s permanently", id)) return KW_EXIT_OK;
-    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "REMOVE", id, NULL);
+    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "REMOVE", id, NULL);
     if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     (void)printf("Removed metadata node %s. You can stop its process. Its ID cannot be reused.\n\n", id);
     return finish_change(cli);
@@ -240,7 +233,7 @@ static int transfer(struct kw_cli_context *cli) {
     if (!is_plausible(cli, named ? id : NULL)) return KW_EXIT_FAILED;
     if (!kw_cli_change("make %s%s the leader", named ? "metadata node " : "another metadata node", named ? id : ""))
         return KW_EXIT_OK;
-    redisReply *reply =
+    const redisReply *reply =
         kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "TRANSFER", named ? id : (const char *)NULL, NULL);
     if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     if (named)

@@ -177,12 +177,12 @@ static unsigned long long field(const char *text, const char *name) {
     return at != NULL ? strtoull(at + len, NULL, 10) : 0;
 }
 
-static redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
+static const redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
     size_t count = kw_cli_migration.count;
     if (kw_cli_migration.large) kw_cli_migration_add_arg("LARGE");
     if (dry_run) kw_cli_migration_add_arg("DRYRUN");
-    redisReply *reply = kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE,
-                                              kw_cli_migration.argv, NULL, kw_cli_migration.count);
+    const redisReply *reply = kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE,
+                                                    kw_cli_migration.argv, NULL, kw_cli_migration.count);
     kw_cli_migration.count = count;
     return reply;
 }
@@ -230,10 +230,9 @@ static bool plan_is_accepted(const struct kw_cli_context *cli) {
 
 /* ---- Progress */
 
-/* Returns the text of the running migration, "" if there is none, or NULL after reporting an error. Free `*reply`. */
-static const char *fetch_running(struct kw_cli_meta_link *link, redisReply **reply) {
-    *reply = kw_cli_meta_query(link, "OPS", "ops");
-    return *reply != NULL ? kw_redis_map_string(kw_redis_find_map(*reply, "kind", "move"), "detail") : NULL;
+/* Returns the text of the running migration in a reply to KEYWAY OPS, or "" if there is none. */
+static const char *running_text(const redisReply *ops) {
+    return kw_redis_map_string(kw_redis_find_map(ops, "kind", "move"), "detail");
 }
 
 /* What has happened since watching began. */
@@ -286,7 +285,8 @@ void kw_cli_migration_describe(struct kw_str *out, const char *text) {
 
 /* Measures the rest of a migration that this command did not start. */
 static void running_measure(struct kw_cli_meta_link *link, const struct kw_migration_op *op) {
-    struct kw_cli_cluster cluster = {.nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL)};
+    struct kw_cli_cluster cluster = {
+        .nodes = kw_cli_meta_keep(link, kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL))};
     memset(&size, 0, sizeof(size));
     for (unsigned i = 0; i < op->transfer_count; i++) {
         const redisReply *source =
@@ -402,7 +402,7 @@ static json_t *outcome_json(const char *text, const char *why) {
 
 /* Prints the result of the last migration, whose record the service keeps. */
 static int report_outcome(struct kw_cli_meta_link *link, bool json) {
-    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "GET", "operations", "move", NULL);
+    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "GET", "operations", "move", NULL);
     if (reply == NULL) return kw_cli_meta_failed(link, "ops");
     const char *text = kw_redis_string(reply);
     const char *why = strstr(text, " why=");
@@ -420,7 +420,6 @@ static int report_outcome(struct kw_cli_meta_link *link, bool json) {
         if (left > 0)
             kw_report_error("%llu %s: %s", left, left == 1 ? "slot was not migrated" : "slots were not migrated", why);
     }
-    freeReplyObject(reply);
     return left > 0 ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
@@ -449,9 +448,9 @@ static int follow_progress(struct kw_cli_meta_link *link, bool json, bool measur
     struct progress progress = {
         .begun_ms = kw_clock_ms(), .reported_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms(), .measured = measured};
     for (bool active = true; active;) {
-        redisReply *reply;
-        const char *text = fetch_running(link, &reply);
-        if (text == NULL) return KW_EXIT_FAILED;
+        redisReply *reply = kw_cli_meta_keep(link, kw_cli_meta_query(link, "OPS", "ops"));
+        if (reply == NULL) return KW_EXIT_FAILED;
+        const char *text = running_text(reply);
         active = text[0] != '\0';
         if (active && is_stuck(&progress, text)) {
             report_stuck(&progress, text);
@@ -476,12 +475,9 @@ int kw_cli_migration_watch(struct kw_cli_meta_link *link, bool json) {
 }
 
 int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json) {
-    redisReply *reply;
-    const char *text = fetch_running(link, &reply);
-    if (text == NULL) return KW_EXIT_FAILED;
-    bool active = text[0] != '\0';
-    freeReplyObject(reply);
-    if (!active) return KW_EXIT_OK;
+    const redisReply *ops = kw_cli_meta_query(link, "OPS", "ops");
+    if (ops == NULL) return KW_EXIT_FAILED;
+    if (running_text(ops)[0] == '\0') return KW_EXIT_OK;
     kw_report_progress("A slot migration is already running. Waiting for it to finish.");
     return follow_progress(link, json, false);
 }
@@ -498,7 +494,7 @@ int kw_cli_migration_report_none(const struct kw_cli_context *cli) {
 
 int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
     KW_ASSERT(kw_cli_migration.count > 0);
-    redisReply *plan = submit(link, true);
+    const redisReply *plan = submit(link, true);
     if (plan == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     size_t legs = kw_redis_len(plan);
     long long slots = 0;
@@ -508,13 +504,10 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
     else if (legs > 0 && !cli->json)
         plan_print(plan);
     if (!cli->json) plan_measure(plan, (unsigned)slots);
-    freeReplyObject(plan);
     if (legs == 0) return kw_cli_migration_report_none(cli);
     if (!cli->dry_run && !plan_is_accepted(cli)) return KW_EXIT_FAILED;
     if (!kw_cli_change("migrate %lld slot%s", slots, KW_CLI_PLURAL(slots))) return KW_EXIT_OK;
-    redisReply *begun = submit(link, false);
-    if (begun == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
-    freeReplyObject(begun);
+    if (submit(link, false) == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     if (!cli->json)
         (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
                      "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");

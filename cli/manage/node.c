@@ -638,15 +638,14 @@ int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_o
 /* Repeats the request until the replica has left the in-sync set and the leader has started the rebuild. */
 static bool start_rebuild(struct kw_cli_context *cli, const char *address, uint64_t deadline_ms) {
     for (;;) {
-        redisReply *reply =
+        const redisReply *reply =
             kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "REBUILD", address, cli->dry_run ? "DRYRUN" : NULL, NULL);
-        bool started = kw_redis_int(reply, 0) != 0;
         if (reply == NULL && cli->meta->code == KW_EPROTOCOL) {
             kw_report_error("Cannot rebuild node %s: %s.", address, cli->meta->error);
             return false;
         }
         if (!kw_cli_meta_succeeded(cli, reply)) return false;
-        if (started || cli->dry_run) return true;
+        if (kw_redis_int(reply, 0) != 0 || cli->dry_run) return true;
         if (!kw_cli_node_wait(deadline_ms, address, "to leave the in-sync set")) return false;
     }
 }

@@ -11,9 +11,8 @@
 
 /* Prints the maintenance steps that the leader keeps retrying. They have no operation record. */
 static void print_problems(struct kw_cli_meta_link *link) {
-    redisReply *problems = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROBLEMS", NULL);
+    const redisReply *problems = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROBLEMS", NULL);
     KW_REDIS_FOREACH (problem, problems) (void)printf("Warning: %s\n", kw_redis_string(problem));
-    freeReplyObject(problems);
 }
 
 static void print_operations(const redisReply *ops) {
@@ -36,7 +35,7 @@ static void print_operations(const redisReply *ops) {
 }
 
 static int list(struct kw_cli_context *cli) {
-    redisReply *ops = kw_cli_meta_query(cli->meta, "OPS", "ops");
+    const redisReply *ops = kw_cli_meta_query(cli->meta, "OPS", "ops");
     if (ops == NULL) return KW_EXIT_FAILED;
     if (cli->json) {
         kw_cli_json_print(kw_cli_json_maps(ops));
@@ -44,7 +43,6 @@ static int list(struct kw_cli_context *cli) {
         print_operations(ops);
         print_problems(cli->meta);
     }
-    freeReplyObject(ops);
     return KW_EXIT_OK;
 }
 
@@ -59,16 +57,13 @@ static int report_none_running(void) {
 }
 
 static int change(struct kw_cli_context *cli, const char *command, const char *state, const char *done) {
-    redisReply *ops = kw_cli_meta_query(cli->meta, "OPS", "ops");
+    const redisReply *ops = kw_cli_meta_query(cli->meta, "OPS", "ops");
     if (ops == NULL) return KW_EXIT_FAILED;
-    bool running = kw_redis_find_map(ops, "kind", "move") != NULL;
-    freeReplyObject(ops);
-    if (!running) return report_none_running();
+    if (kw_redis_find_map(ops, "kind", "move") == NULL) return report_none_running();
     if (!kw_cli_change("%s the slot migration", command)) return KW_EXIT_OK;
-    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, command, "move", NULL);
+    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, command, "move", NULL);
     if (reply == NULL && strncmp(cli->meta->error, "NOTFOUND", 8) == 0) return report_none_running();
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, "ops");
-    freeReplyObject(reply);
     if (cli->json)
         kw_cli_json_print(json_pack("{ss ss}", "kind", "move", "state", state));
     else

@@ -19,7 +19,7 @@ enum { POLL_MS = 100, DELAY_MAX_S = 3600, UPGRADE_TIMEOUT_S = 2 * 3600, ID_LEN =
 
 static int list(struct kw_cli_context *cli) {
     struct kw_str out = {0};
-    redisReply *proxies = kw_cli_meta_query(cli->meta, "PROXIES", cli->command);
+    const redisReply *proxies = kw_cli_meta_query(cli->meta, "PROXIES", cli->command);
     if (proxies == NULL) return KW_EXIT_FAILED;
     if (cli->json)
         kw_cli_json_print(kw_cli_json_maps(proxies));
@@ -28,7 +28,6 @@ static int list(struct kw_cli_context *cli) {
     else
         kw_cli_status_proxies_print(proxies, kw_cli_screen_width(), &out);
     kw_cli_output(&out);
-    freeReplyObject(proxies);
     return KW_EXIT_OK;
 }
 
@@ -64,7 +63,7 @@ static bool responds(const redisReply *proxy) {
 
 static int remove_id(struct kw_cli_context *cli, const char *id) {
     if (!kw_cli_change("remove the registration of proxy %s", id)) return KW_EXIT_OK;
-    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PROXY", "REMOVE", id, NULL);
+    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PROXY", "REMOVE", id, NULL);
     if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     (void)printf("Proxy %s is no longer registered.\n", id);
     return KW_EXIT_OK;
@@ -96,7 +95,7 @@ static int remove_matching(struct kw_cli_context *cli, const redisReply *proxies
 }
 
 static int remove_proxy(struct kw_cli_context *cli) {
-    redisReply *proxies = kw_cli_meta_query(cli->meta, "PROXIES", cli->command);
+    redisReply *proxies = kw_cli_meta_keep(cli->meta, kw_cli_meta_query(cli->meta, "PROXIES", cli->command));
     int code = proxies != NULL ? remove_matching(cli, proxies) : KW_EXIT_FAILED;
     freeReplyObject(proxies);
     return code;
