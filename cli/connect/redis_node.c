@@ -206,7 +206,8 @@ void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const ch
     *text = result;
 }
 
-struct kw_topology *kw_cli_cluster_nodes_parse(const char *text, size_t len, const char *host,
+/* Parses the output of CLUSTER NODES from `host`. The caller frees the result and *view, which may both be NULL. */
+static struct kw_topology *parse_cluster_nodes(const char *text, size_t len, const char *host,
                                                struct kw_topo_view **view) {
     *view = NULL;
     if (kw_topo_view_parse(view, text, len, host) != 0) return NULL;
@@ -221,7 +222,7 @@ struct kw_topology *kw_cli_topology_fetch(const struct kw_cli_login *login, cons
     if (!kw_seed_parse(address, strlen(address), &at)) return NULL;
     redisReply *reply = kw_cli_link_ask(login, address, timeout_ms, "CLUSTER NODES", error);
     const char *text = kw_redis_string(reply);
-    struct kw_topology *topology = kw_cli_cluster_nodes_parse(text, strlen(text), at.host, &view);
+    struct kw_topology *topology = parse_cluster_nodes(text, strlen(text), at.host, &view);
     if (topology != NULL && complete && kw_topo_view_unusable_address(view, 0) != NULL) {
         kw_topology_unref(topology);
         topology = NULL;
@@ -252,7 +253,7 @@ static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_
 /* Repairs the unusable addresses in a node's output of CLUSTER NODES. Returns false after reporting an error. */
 static bool repair_addresses(const struct kw_cli_redis_node *node, struct kw_str *text) {
     struct kw_topo_view *view;
-    struct kw_topology *topo = kw_cli_cluster_nodes_parse(text->data, text->len, node->host, &view);
+    struct kw_topology *topo = parse_cluster_nodes(text->data, text->len, node->host, &view);
     bool complete = topo == NULL || kw_topo_view_unusable_address(view, 0) == NULL;
     for (unsigned i = 0; !complete && i < topo->node_count; i++)
         complete = copy_addresses(&topo->nodes[i], &node->login, view, text);

@@ -92,10 +92,6 @@ bool kw_cli_cluster_nodes_own_slots(const char *text, struct kw_slot_set *slots)
 /* Replaces the host of the node `id` in the output of CLUSTER NODES. */
 void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const char *host);
 
-/* Parses the output of CLUSTER NODES from `host`. The caller frees the result and *view, which may both be NULL. */
-struct kw_topology *kw_cli_cluster_nodes_parse(const char *text, size_t len, const char *host,
-                                               struct kw_topo_view **view);
-
 /*
  * Restores the settings that the metadata service changed, in memory and, if they were saved there, in the node's
  * configuration file. Returns false after reporting a failure.

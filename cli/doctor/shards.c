@@ -29,8 +29,8 @@ enum {
 
 static bool is_migrating(const struct kw_cli_doctor *doctor) {
     if (doctor->pool->meta == NULL) return false;
-    return kw_redis_find_map(kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "OPS", NULL), "kind", "move") !=
-           NULL;
+    const redisReply *ops = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "OPS", NULL);
+    return kw_redis_find_map(ops, "kind", "move") != NULL;
 }
 
 static void check_slots(struct kw_cli_doctor *doctor) {

@@ -69,26 +69,23 @@ static bool inspect_nodes(const struct kw_topology *topo, const struct kw_cli_lo
     return has_module;
 }
 
-static int read_nodes(struct kw_cli_redis_node *node, struct kw_str *text) {
-    struct kw_topology *topo = kw_cli_redis_node_topology(node, text);
-    if (topo == NULL) return kw_cli_redis_node_failure(node);
-    kw_cli_cluster_nodes_set_host(text, topo->nodes[node->self].id, topo->nodes[node->self].host);
-    bool passed = inspect_nodes(topo, &node->login);
-    kw_topology_unref(topo);
-    return passed ? 0 : KW_EINVALID;
-}
-
 /*
- * Checks that one node reports a healthy cluster, and appends its CLUSTER NODES output, with its own address filled in,
- * to `text`. Returns 0 or an error that was reported. After KW_EUNREACHABLE, the caller can try another node.
+ * Checks that one node reports a healthy cluster. Sets `*topo`, which the caller releases, and appends its CLUSTER
+ * NODES output, with its own address filled in, to `text`. Returns 0 or an error that was reported. After
+ * KW_EUNREACHABLE, the caller can try another node.
  */
-static int probe_node(const struct kw_seed *at, const struct kw_cli_login *login, struct kw_str *text) {
+static int probe_node(const struct kw_seed *at, const struct kw_cli_login *login, struct kw_topology **topo,
+                      struct kw_str *text) {
     struct kw_cli_redis_node node;
     int rc = kw_cli_redis_node_open(&node, at->host, at->port, login, PROBE_TIMEOUT_MS);
     if (rc != 0) return rc;
     rc = kw_cli_redis_node_check(&node);
     if (rc == 0) rc = check_cluster_state(&node);
-    if (rc == 0) rc = read_nodes(&node, text);
+    *topo = rc == 0 ? kw_cli_redis_node_topology(&node, text) : NULL;
+    if (*topo != NULL)
+        kw_cli_cluster_nodes_set_host(text, (*topo)->nodes[node.self].id, (*topo)->nodes[node.self].host);
+    else if (rc == 0)
+        rc = kw_cli_redis_node_failure(&node);
     kw_cli_redis_node_close(&node);
     return rc;
 }
@@ -145,20 +142,15 @@ static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text,
     return KW_EXIT_OK;
 }
 
-/* Returns the addresses that `text`, the output of CLUSTER NODES, lists. The caller frees them. */
-static struct kw_seed *list_nodes(const struct kw_str *text, unsigned *count) {
-    struct kw_topo_view *view;
-    struct kw_topology *topology = kw_cli_cluster_nodes_parse(text->data, text->len, "127.0.0.1", &view);
-    unsigned total = topology != NULL ? topology->node_count : 0;
-    struct kw_seed *nodes = kw_calloc(total + 1, sizeof(*nodes));
+/* Returns the addresses of the nodes. The caller frees them. */
+static struct kw_seed *list_nodes(const struct kw_topology *topology, unsigned *count) {
+    struct kw_seed *nodes = kw_calloc(topology->node_count + 1, sizeof(*nodes));
     *count = 0;
-    for (unsigned i = 0; i < total; i++) {
+    for (unsigned i = 0; i < topology->node_count; i++) {
         if (topology->nodes[i].port == 0 || topology->nodes[i].host[0] == '\0') continue;
         (void)snprintf(nodes[*count].host, sizeof(nodes[*count].host), "%s", topology->nodes[i].host);
         nodes[(*count)++].port = topology->nodes[i].port;
     }
-    kw_topology_unref(topology);
-    kw_topo_view_free(view);
     return nodes;
 }
 
@@ -222,18 +214,20 @@ static void set_defaults(struct kw_cli_meta_link *link, const struct kw_cli_node
 int kw_cli_attach(struct kw_cli_meta_link *link, const struct kw_cli_node_list *nodes, unsigned flags) {
     KW_ASSERT(nodes->count > 0);
     struct kw_str text = {0};
+    struct kw_topology *topo = NULL;
     bool is_new = (flags & KW_CLI_ATTACH_NEW) != 0;
     int code = KW_EXIT_FAILED, rc = KW_EUNREACHABLE;
     for (unsigned i = 0; i < nodes->count && rc == KW_EUNREACHABLE; i++)
-        rc = probe_node(&nodes->seeds[i], nodes->login, &text);
-    if (rc == 0) {
+        rc = probe_node(&nodes->seeds[i], nodes->login, &topo, &text);
+    if (topo != NULL && inspect_nodes(topo, nodes->login)) {
         unsigned count;
-        struct kw_seed *all = list_nodes(&text, &count); /* ATTACH rejects a list without nodes */
+        struct kw_seed *all = list_nodes(topo, &count); /* ATTACH rejects a list without nodes */
         if (is_new || count == 0 || kw_cli_access_check(link, "attach", all, count))
             code = send_attach(link, &text, (flags & KW_CLI_ATTACH_QUIET) != 0);
         if (code == KW_EXIT_OK) set_defaults(link, &(struct kw_cli_node_list){all, count, nodes->login}, is_new);
         kw_free(all);
     }
+    kw_topology_unref(topo);
     kw_str_deinit(&text);
     return code;
 }

@@ -46,8 +46,8 @@ static int backup(struct kw_cli_context *cli) {
         kw_report_error("Cannot create the backup: metadata node %s returned an invalid response.", cli->meta->node);
         return KW_EXIT_FAILED;
     }
-    if (kw_file_replace(AT_FDCWD, path, image->str, image->len, &(struct kw_file_options){.exclusive = !cli->force}) !=
-        0) {
+    const struct kw_file_options file = {.exclusive = !cli->force};
+    if (kw_file_replace(AT_FDCWD, path, image->str, image->len, &file) != 0) {
         if (errno == EEXIST) return report_file_exists(path);
         kw_report_error("Cannot write '%s': %s.", path, strerror(errno));
         return KW_EXIT_FAILED;

@@ -44,6 +44,7 @@ struct large_key {
 struct migration_size {
     uint64_t slot_bytes[KW_SLOT_COUNT];
     struct large_key large_keys[LARGE_KEYS_MAX]; /* largest first */
+    bool measured;
 };
 
 enum {
@@ -201,7 +202,7 @@ static void plan_print(const redisReply *plan) {
 /* Measures before the migration starts, because a node does not respond while it sends a large key. */
 static void plan_measure(const redisReply *plan, unsigned total_slots) {
     char amount[KW_CLI_AMOUNT_SIZE];
-    memset(&size, 0, sizeof(size));
+    size = (struct migration_size){.measured = true};
     KW_REDIS_FOREACH (leg, plan) {
         struct kw_slot_set slots = {0};
         const char *ranges = kw_redis_map_string(leg, "slots");
@@ -238,7 +239,6 @@ static const char *running_text(const redisReply *ops) {
 /* What has happened since watching began. */
 struct progress {
     uint64_t begun_ms, reported_ms;
-    bool measured; /* `size` is that of this migration */
     bool shown;
     unsigned slots; /* that were left at the start */
     uint64_t bytes; /* the same, or 0 if unknown */
@@ -287,7 +287,7 @@ void kw_cli_migration_describe(struct kw_str *out, const char *text) {
 static void running_measure(struct kw_cli_meta_link *link, const struct kw_migration_op *op) {
     struct kw_cli_cluster cluster = {
         .nodes = kw_cli_meta_keep(link, kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL))};
-    memset(&size, 0, sizeof(size));
+    size = (struct migration_size){.measured = true};
     for (unsigned i = 0; i < op->transfer_count; i++) {
         const redisReply *source =
             kw_cli_cluster_primary(&cluster, kw_cli_cluster_by_id(&cluster, op->transfers[i].from));
@@ -377,8 +377,7 @@ static void progress_show(struct kw_cli_meta_link *link, struct progress *progre
     kw_str_printf(&record, "move %s %.*s", strstr(text, " window=") != NULL ? "open" : "ready",
                   (int)(waits != NULL ? (size_t)(waits - text) : strlen(text)), text);
     if (kw_migration_op_parse(&op, record.data, record.len)) {
-        if (!progress->measured) running_measure(link, &op);
-        progress->measured = true;
+        if (!size.measured) running_measure(link, &op);
         progress_update(progress, &op);
         large_keys_print(progress, &op, terminal);
     }
@@ -444,9 +443,8 @@ static void report_stuck(const struct progress *progress, const char *text) {
 }
 
 /* Waits for the migration to finish. Returns KW_EXIT_FAILED if it is stuck. */
-static int follow_progress(struct kw_cli_meta_link *link, bool json, bool measured) {
-    struct progress progress = {
-        .begun_ms = kw_clock_ms(), .reported_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms(), .measured = measured};
+static int follow_progress(struct kw_cli_meta_link *link, bool json) {
+    struct progress progress = {.begun_ms = kw_clock_ms(), .reported_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
     for (bool active = true; active;) {
         redisReply *reply = kw_cli_meta_keep(link, kw_cli_meta_query(link, "OPS", "ops"));
         if (reply == NULL) return KW_EXIT_FAILED;
@@ -465,13 +463,9 @@ static int follow_progress(struct kw_cli_meta_link *link, bool json, bool measur
     return KW_EXIT_OK;
 }
 
-static int watch(struct kw_cli_meta_link *link, bool json, bool measured) {
-    int code = follow_progress(link, json, measured);
-    return code == KW_EXIT_OK ? report_outcome(link, json) : code;
-}
-
 int kw_cli_migration_watch(struct kw_cli_meta_link *link, bool json) {
-    return watch(link, json, false);
+    int code = follow_progress(link, json);
+    return code == KW_EXIT_OK ? report_outcome(link, json) : code;
 }
 
 int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json) {
@@ -479,7 +473,7 @@ int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json) {
     if (ops == NULL) return KW_EXIT_FAILED;
     if (running_text(ops)[0] == '\0') return KW_EXIT_OK;
     kw_report_progress("A slot migration is already running. Waiting for it to finish.");
-    return follow_progress(link, json, false);
+    return follow_progress(link, json);
 }
 
 /* ---- Running a migration */
@@ -512,5 +506,5 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
         (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
                      "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");
     (void)fflush(stdout);
-    return kw_cli_migration.no_watch ? KW_EXIT_OK : watch(link, cli->json, true);
+    return kw_cli_migration.no_watch ? KW_EXIT_OK : kw_cli_migration_watch(link, cli->json);
 }

@@ -462,10 +462,12 @@ static bool forget_at(const redisReply *at, const struct kw_cli_login *login, co
     return good;
 }
 
+/* Returns the number of nodes on which it has failed. */
 static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login,
-                                  const char *id) {
+                                  const char *id, bool only_reachable) {
     unsigned missed = 0;
     KW_REDIS_FOREACH (at, cluster->nodes) {
+        if (only_reachable && kw_redis_map_int(at, "reachable", 0) != 1) continue;
         if (strcmp(kw_redis_map_string(at, "id"), id) != 0) missed += !forget_at(at, login, id);
     }
     return missed;
@@ -543,14 +545,6 @@ static int resume_removal(const struct kw_cli_node_options *options, const struc
     return KW_EXIT_FAILED;
 }
 
-/* Repeats CLUSTER FORGET, for nodes that were unreachable or have rediscovered the node. */
-static void forget_again(const struct kw_cli_cluster *now, const struct kw_cli_login *login, const char *id) {
-    KW_REDIS_FOREACH (at, now->nodes) {
-        if (kw_redis_map_int(at, "reachable", 0) == 1 && strcmp(kw_redis_map_string(at, "id"), id) != 0)
-            (void)forget_at(at, login, id);
-    }
-}
-
 /*
  * Waits until the metadata service no longer lists the node. If the node was unreachable and comes back, resets it. It
  * may have reintroduced itself by then, so CLUSTER FORGET is repeated periodically.
@@ -570,7 +564,8 @@ static bool wait_until_unlisted(struct kw_cli_meta_link *link, const struct kw_c
             reset_ms = kw_clock_ms() + FORGET_RETRY_MS;
         }
         if (!gone && kw_clock_ms() >= retry_ms) {
-            forget_again(&now, &options->login, id);
+            /* For nodes that were unreachable or have rediscovered the node. */
+            (void)forget_everywhere(&now, &options->login, id, true);
             retry_ms = kw_clock_ms() + FORGET_RETRY_MS;
         }
         if (!gone && !kw_cli_node_wait(deadline_ms, options->address, "to be removed from the metadata service")) break;
@@ -586,7 +581,7 @@ static bool remove_if_rejoined(struct kw_cli_meta_link *link, const struct kw_cl
     bool good = kw_cli_cluster_read(&now, link, "node remove");
     const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
     if (back != NULL && kw_cli_cluster_by_id(before, kw_redis_map_string(back, "id")) == NULL) {
-        (void)forget_everywhere(&now, &options->login, kw_redis_map_string(back, "id"));
+        (void)forget_everywhere(&now, &options->login, kw_redis_map_string(back, "id"), false);
         enum reset_result emptied = reset(address, kw_redis_map_string(back, "id"), &options->login);
         good = wait_until_unlisted(link, options, kw_redis_map_string(back, "id"), &emptied);
     }
@@ -600,7 +595,7 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
     const char *id = kw_redis_map_string(node, "id");
     if (!kw_cli_change(KW_CLI_NODE_REMOVAL, address)) return KW_EXIT_OK;
     if (kw_redis_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
-    unsigned missed = forget_everywhere(cluster, &options->login, id);
+    unsigned missed = forget_everywhere(cluster, &options->login, id, false);
     enum reset_result emptied = reset(address, id, &options->login);
     if (!wait_until_unlisted(link, options, id, &emptied)) return KW_EXIT_FAILED;
     if (emptied != RESET_FAILED && !remove_if_rejoined(link, options, cluster, address)) return KW_EXIT_FAILED;
