@@ -7,6 +7,7 @@ The steps here are only slow. The tests send SIGKILL to a node while it runs one
 import json
 import select
 import signal
+import subprocess
 import time
 
 import harness
@@ -184,6 +185,8 @@ class WithRestarts(ParkedTest):
 
         plan = ("%s) has applied its writes" % self.cluster.nodes[HOME].addr, "%s) has NOT applied its writes" % self.node.addr)
         self.assertSuccess(self.cli("transactions", "abort", name, "--dry-run"), *plan)
+        result = self.cli("transactions", "abort", name, "--dry-run", "--json", stderr=subprocess.DEVNULL)
+        self.assertTrue(json.loads(result.stdout)["dry_run"])
         self.assertExit(self.cli("transactions", "abort", name), FAILED, "Pass --yes")
         self.assertFailsWith(self.c("GET", self.b), "PARKED")
         self.assertSuccess(self.cli("transactions", "abort", name, stdin="y\n"), *plan, "Aborted")
