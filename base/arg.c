@@ -98,6 +98,13 @@ void kw_args_add_text(struct kw_args *args, const char *text) {
     kw_args_add(args, &(struct kw_arg){text, strlen(text)}, 1);
 }
 
+bool kw_args_contain(const struct kw_args *args, struct kw_arg arg) {
+    for (size_t i = 0; i < args->argc; i++) {
+        if (kw_arg_same(args->argv[i], arg)) return true;
+    }
+    return false;
+}
+
 void kw_args_deinit(struct kw_args *args) {
     for (size_t i = 0; i < args->argc; i++) kw_free((void *)args->argv[i].data);
     kw_free(args->argv);

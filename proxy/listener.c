@@ -50,6 +50,17 @@ static long long port_of(const struct kw_settings *settings, unsigned kind) {
     return ports[kind];
 }
 
+/* Returns KW_EINVALID after printing an error if one of the first `kinds` kinds of client ports is `port`. */
+static int check_conflict(const struct kw_settings *settings, const char *directive, long long port, unsigned kinds) {
+    for (unsigned kind = 0; port && kind < kinds; kind++) {
+        if (port_of(settings, kind) != port) continue;
+        fprintf(stderr, "keyway-proxy: Port conflict: '%s' %lld is also used by '%s'. Choose a different port.\n",
+                directive, port, directives[kind]);
+        return KW_EINVALID;
+    }
+    return 0;
+}
+
 int kw_listener_check(const struct kw_settings *settings) {
     if (!port_of(settings, 0) && !port_of(settings, KW_PORT_TLS) && !settings->unix_socket[0]) {
         fprintf(stderr, "keyway-proxy: No client port is enabled. Set 'port', 'tls-port' or 'unixsocket'.\n");
@@ -66,23 +77,13 @@ int kw_listener_check(const struct kw_settings *settings) {
         return KW_EINVALID;
     }
     for (unsigned kind = 1; kind < KW_PORT_KINDS; kind++) {
-        for (unsigned other = 0; other < kind; other++) {
-            if (!port_of(settings, kind) || port_of(settings, kind) != port_of(settings, other)) continue;
-            fprintf(stderr, "keyway-proxy: Port conflict: '%s' %lld is also used by '%s'. Choose a different port.\n",
-                    directives[kind], port_of(settings, kind), directives[other]);
-            return KW_EINVALID;
-        }
+        if (check_conflict(settings, directives[kind], port_of(settings, kind), kind)) return KW_EINVALID;
     }
     return 0;
 }
 
 int kw_listener_predict(const struct kw_settings *settings, long long metrics_port) {
-    for (unsigned kind = 0; metrics_port && kind < KW_PORT_KINDS; kind++) {
-        if (port_of(settings, kind) != metrics_port) continue;
-        fprintf(stderr, "keyway-proxy: Port conflict: '%s' %lld is also used by '%s'. Choose a different port.\n",
-                "metrics-port", metrics_port, directives[kind]);
-        return KW_EINVALID;
-    }
+    if (check_conflict(settings, "metrics-port", metrics_port, KW_PORT_KINDS)) return KW_EINVALID;
     char path[PATH_MAX];
     snprintf(path, sizeof(path), "%s", settings->unix_socket);
     /* Not an error, because systemd creates a RuntimeDirectory= only when it starts the service. */

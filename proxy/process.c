@@ -359,16 +359,6 @@ static void on_signal(void *ctx, const char *name) {
 
 /* ---- hot restart, in the old process (restart/restart.h) */
 
-static const char *restart_obstacle(void *ctx) {
-    const struct kw_process *process = ctx;
-    if (kw_drain_is_final(process->server.drain)) return "The proxy is shutting down.";
-    if (kw_takeover_is_pending(process->takeover)) return "Another hot restart is in progress.";
-    if (process->server.drain_phase != KW_DRAIN_OFF) return "The proxy is draining. Cancel the drain first.";
-    if (kw_alert_flags(&process->server.alert) & KW_ALERT_PAUSE)
-        return "CLIENT PAUSE is in effect, and the new process would not honor it. Try again when it has ended.";
-    return NULL;
-}
-
 static unsigned served_slots(void *ctx) {
     return kw_topology_served_slots(((struct kw_process *)ctx)->topology);
 }
@@ -549,10 +539,6 @@ static int start_meta_sync(struct kw_process *process) {
     process->server.may_lock_known = !settings->meta_nodes[0];
     if (!settings->meta_nodes[0]) return 0;
     struct kw_meta_sync_options options = {
-        .nodes = settings->meta_nodes,
-        .secret = settings->meta_secret,
-        .id = process->server.info.run_id,
-        .address = process->server.address,
         .workers = worker_count(settings),
         .user = settings->client_username[0]    ? settings->client_username
                 : settings->cluster_username[0] ? settings->cluster_username
@@ -561,14 +547,13 @@ static int start_meta_sync(struct kw_process *process) {
         .has_seeds = seeds(process) != NULL,
         .discovery = process->discovery,
         .server = &process->server,
-        .cfg = process->server.cfg,
-        .families = {kw_family_switch_apply, on_families_known, &process->server, process},
-        .on_report = kw_status_report,
-        .report_ctx = process->status,
-        .on_settings = share_channel_mode,
-        .settings_ctx = process,
-        .on_users = kw_user_store_refresh,
-        .on_question = kw_clients_answer,
+        .hooks.families = {kw_family_switch_apply, on_families_known, process},
+        .hooks.on_report = kw_status_report,
+        .hooks.report_ctx = process->status,
+        .hooks.on_settings = share_channel_mode,
+        .hooks.settings_ctx = process,
+        .hooks.on_users = kw_user_store_refresh,
+        .hooks.on_question = kw_clients_answer,
     };
     int err = kw_meta_sync_start(&process->server.meta_sync, &process->loop, &options);
     if (err)
@@ -629,8 +614,7 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
 }
 
 static void start_restarts(struct kw_process *process) {
-    struct kw_restart_hooks old = {restart_obstacle, served_slots, set_accepting, send_connections,
-                                   on_replaced,      retire,       process};
+    struct kw_restart_hooks old = {served_slots, set_accepting, send_connections, on_replaced, retire, process};
     struct kw_takeover_hooks new = {takeover_unready, on_takeover_accept, receive_connection, on_takeover_commit,
                                     process};
     process->server.restart = kw_restart_new(&process->loop, &process->server, process->settings, &old);

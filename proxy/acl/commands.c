@@ -115,43 +115,31 @@ static void list_categories(struct kw_command_call *call) {
     for (unsigned bit = 0; bit < count; bit++) kw_str_resp_text(call->out, kw_command_acl_category(bit));
 }
 
-static void list_keyway_category(struct kw_command_call *call, int category) {
-    size_t count = 0;
-    for (unsigned id = 0; id < kw_command_table_count(); id++) count += kw_category_has(category, kw_command_by_id(id));
-    kw_str_resp_array(call->out, count);
-    for (unsigned id = 0; id < kw_command_table_count(); id++) {
-        if (kw_category_has(category, kw_command_by_id(id))) kw_str_resp_text(call->out, kw_command_by_id(id)->name);
-    }
-}
-
-/* Lists the same commands as COMMAND LIST FILTERBY ACLCAT, with subcommands. */
-static void list_server_category(struct kw_command_call *call, int bit) {
+/* For a category of the servers, lists the same commands as COMMAND LIST FILTERBY ACLCAT, with subcommands. */
+static void list_category(struct kw_command_call *call, int category) {
     struct kw_str names = {0};
     size_t count = 0;
     const struct kw_command *cmd;
     for (unsigned id = 0; (cmd = kw_command_by_id(id)); id++) {
-        if (!kw_command_is_listed(cmd) || !(kw_command_categories(cmd) >> bit & 1)) continue;
+        if (!kw_category_has(category, cmd) || (category < KW_CATEGORY_KEYWAY && !kw_command_is_listed(cmd))) continue;
         kw_str_resp_text(&names, cmd->name);
         count++;
     }
     kw_str_resp_array(call->out, count);
-    if (count) kw_str_append(call->out, names.data, names.len);
+    kw_str_append(call->out, names.data, names.len);
     kw_str_deinit(&names);
 }
 
 void kw_cmd_acl_cat(struct kw_command_call *call) {
     const struct kw_arg *category = &call->argv[2];
     int number = call->argc == 3 ? kw_category_find(category->data, category->len) : -1;
-    if (call->argc > 3) {
-        kw_command_too_many_args(call);
-    } else if (call->argc == 2) {
+    if (kw_command_too_many_args(call, 3)) return;
+    if (call->argc == 2) {
         list_categories(call);
-    } else if (number >= KW_CATEGORY_KEYWAY) {
-        list_keyway_category(call, number);
     } else if (number < 0) {
         kw_str_resp_error(call->out, "ERR Unknown category '%.*s'", truncated_len(category->len), category->data);
     } else {
-        list_server_category(call, number);
+        list_category(call, number);
     }
 }
 
@@ -160,10 +148,7 @@ void kw_cmd_acl_cat(struct kw_command_call *call) {
 void kw_cmd_acl_genpass(struct kw_command_call *call) {
     char text[GENPASS_MAX_BITS / 4 + 1];
     long long bits = GENPASS_DEFAULT_BITS;
-    if (call->argc > 3) {
-        kw_command_too_many_args(call);
-        return;
-    }
+    if (kw_command_too_many_args(call, 3)) return;
     if (call->argc == 3 && !kw_arg_int(&call->argv[2], &bits)) {
         kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
         return;

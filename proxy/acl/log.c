@@ -164,10 +164,7 @@ static void print_entry(const struct log_entry *entry, bool with_ids, int resp, 
 void kw_cmd_acl_log(struct kw_command_call *call) {
     long long count = DEFAULT_COUNT;
     bool reset = call->argc == 3 && kw_arg_is(&call->argv[2], "reset");
-    if (call->argc > 3) {
-        kw_command_too_many_args(call);
-        return;
-    }
+    if (kw_command_too_many_args(call, 3)) return;
     if (call->argc == 3 && !reset && !kw_arg_int(&call->argv[2], &count)) {
         kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
         return;

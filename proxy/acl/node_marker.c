@@ -112,16 +112,15 @@ void kw_users_mark_set(struct kw_users_mark *mark, bool marked) {
     if (mark->task != task) start_task(mark, task);
 }
 
-void kw_users_mark_read(struct kw_users_mark *mark, void (*fn)(void *ctx, bool marked), void *ctx) {
-    KW_ASSERT(fn);
-    mark->fn = fn;
-    mark->ctx = ctx;
+void kw_users_mark_read(struct kw_users_mark *mark) {
     if (mark->task != READ) start_task(mark, READ);
 }
 
-struct kw_users_mark *kw_users_mark_new(uv_loop_t *loop, const struct kw_settings *settings) {
-    struct kw_users_mark *mark = kw_calloc(1, sizeof(*mark));
-    mark->settings = settings;
+struct kw_users_mark *kw_users_mark_new(uv_loop_t *loop, const struct kw_settings *settings,
+                                        void (*fn)(void *ctx, bool marked), void *ctx) {
+    KW_ASSERT(fn);
+    struct kw_users_mark *mark = kw_malloc(sizeof(*mark));
+    *mark = (struct kw_users_mark){.settings = settings, .fn = fn, .ctx = ctx};
     kw_lua_append_state_library(&mark->code, LIBRARY, LIBRARY);
     uv_timer_init(loop, &mark->timer);
     mark->timer.data = mark;

@@ -16,8 +16,9 @@ struct kw_settings;
 struct kw_topology;
 struct kw_users_mark;
 
-/* `settings` is borrowed. */
-struct kw_users_mark *kw_users_mark_new(uv_loop_t *loop, const struct kw_settings *settings);
+/* `settings` is borrowed. `fn` gets the result of each read. */
+struct kw_users_mark *kw_users_mark_new(uv_loop_t *loop, const struct kw_settings *settings,
+                                        void (*fn)(void *ctx, bool marked), void *ctx);
 /* Cancels all callbacks. The event loop frees the memory later. */
 void kw_users_mark_free(struct kw_users_mark *mark);
 
@@ -28,6 +29,6 @@ void kw_users_mark_set_topology(struct kw_users_mark *mark, struct kw_topology *
 void kw_users_mark_set(struct kw_users_mark *mark, bool marked);
 
 /* Polls the shards until at least one replies, then calls `fn`. Further calls do not restart a read in progress. */
-void kw_users_mark_read(struct kw_users_mark *mark, void (*fn)(void *ctx, bool marked), void *ctx);
+void kw_users_mark_read(struct kw_users_mark *mark);
 
 #endif

@@ -411,8 +411,6 @@ static bool adopt_text(struct kw_user_store *store, const struct kw_arg *text) {
     return users != NULL;
 }
 
-static void on_mark(void *ctx, bool marked);
-
 /* Returns a reference to the users with which to seed an empty service, or NULL. */
 static struct kw_users *seed_users(struct kw_user_store *store) {
     if (!store->configured) return is_customized(store->server->users) ? kw_users_ref(store->server->users) : NULL;
@@ -458,7 +456,7 @@ static void on_read(void *ctx, int err, const char *reply, size_t len) {
     }
     store->no_record = version == 0;
     if (store->configured && !store->unmarked) {
-        kw_users_mark_read(store->mark, on_mark, store);
+        kw_users_mark_read(store->mark);
     } else if (store->no_record) {
         users = seed_users(store);
     }
@@ -505,7 +503,7 @@ static void on_mark(void *ctx, bool marked) {
 }
 
 void kw_user_store_stop_waiting(struct kw_user_store *store) {
-    if (store->on_ready) kw_users_mark_read(store->mark, on_mark, store);
+    if (store->on_ready) kw_users_mark_read(store->mark);
 }
 
 void kw_user_store_set_topology(struct kw_user_store *store, struct kw_topology *topology) {
@@ -515,8 +513,8 @@ void kw_user_store_set_topology(struct kw_user_store *store, struct kw_topology 
 static struct kw_users *default_user_only(const struct kw_user_store *store) {
     struct kw_users *users = copy_of(store, store->configured);
     for (size_t i = users->count; i-- > 0;) {
-        const char *name = users->list[i]->name;
-        if (!kw_user_is_default(users->list[i])) kw_users_remove(users, &(struct kw_arg){name, strlen(name)});
+        struct kw_arg name = kw_arg_of(users->list[i]->name);
+        if (!kw_user_is_default(users->list[i])) kw_users_remove(users, &name);
     }
     users->state = KW_USERS_UNCONFIRMED;
     return users;
@@ -636,7 +634,7 @@ struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *serve
         return NULL;
     }
     kw_users_describe(users, KW_FORM_CONFIG, &store->at_startup);
-    store->mark = kw_users_mark_new(loop, settings);
+    store->mark = kw_users_mark_new(loop, settings, on_mark, store);
     uv_timer_init(loop, &store->retry_timer);
     store->retry_timer.data = store;
     uv_mutex_init(&server->users_lock);

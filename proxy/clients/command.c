@@ -205,7 +205,7 @@ static void reply_list(const struct kw_peer_task *task, int resp, struct kw_str 
         struct client_line key = {.id = task->ids[i]};
         append_line(&text, bsearch(&key, lines, count, sizeof(key), compare_by_id));
     }
-    kw_str_resp_verbatim(out, resp, text.data ? text.data : "", text.len);
+    kw_str_resp_verbatim(out, resp, text.data, text.len);
     kw_str_deinit(&text);
     kw_free(lines);
 }

@@ -16,7 +16,8 @@
 #include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
 
-void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_MAX]) {
+/* Writes the letters of the `flags` field, or "N" if no flag is set. */
+static void print_flags(const struct kw_session *session, char *out) {
     const struct kw_tracking_options *tracking = kw_tracking_options(session);
     const struct {
         bool set;
@@ -83,7 +84,7 @@ static const char *const names[FIELD_COUNT] = {[ID] = "id",
 
 static long long field_number(const struct kw_session *session, enum field field) {
     const struct kw_pipeline *pipeline = &session->pipeline;
-    uint32_t now_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000);
+    uint32_t now_s = kw_worker_now_s(session->worker);
     switch (field) {
     case ID: return (long long)pipeline->id;
     case FD: return kw_stream_fd(&session->stream);
@@ -115,7 +116,7 @@ static const char *field_text(const struct kw_session *session, enum field field
     switch (field) {
     case ADDR: kw_session_peer(session, buffer, KW_ADDRESS_TEXT_SIZE); return buffer;
     case LADDR: kw_session_local(session, buffer, KW_ADDRESS_TEXT_SIZE); return buffer;
-    case FLAGS: kw_client_flags(session, buffer); return buffer;
+    case FLAGS: print_flags(session, buffer); return buffer;
     case NAME: return cold ? cold->name : NULL;
     case LIB_NAME: return cold ? cold->lib_name : NULL;
     case LIB_VER: return cold ? cold->lib_version : NULL;
@@ -125,6 +126,17 @@ static const char *field_text(const struct kw_session *session, enum field field
     case CAPA: return session->capa_redirect ? "r" : NULL;
     default: return NULL;
     }
+}
+
+static enum field find_field(struct kw_arg name) {
+    enum field field = FIELD_COUNT - 1;
+    while (field != UNKNOWN && !kw_arg_equals(name, names[field])) field--;
+    return field;
+}
+
+const char *kw_client_field_text(const struct kw_session *session, const char *name,
+                                 char buffer[KW_ADDRESS_TEXT_SIZE]) {
+    return field_text(session, find_field(kw_arg_of(name)), buffer);
 }
 
 /* ---- Line formats */
@@ -137,19 +149,12 @@ static const char redis_7_0_format[] =
 static const char keyway_format[] =
     "id=0 addr= name= worker=0 age=0 idle=0 cmd= inflight=0 waiting=0 held-mem=0 omem=0";
 
-static void parse_format(struct kw_client_fields *fields, const char *text) {
+static void parse_format(struct kw_client_fields *fields, const char *format) {
     fields->count = 0;
-    while (*text && fields->count < KW_ARRAY_LEN(fields->list)) {
-        struct kw_client_field *field = &fields->list[fields->count++];
-        size_t name = strcspn(text, "=");
-        *field = (struct kw_client_field){.text = text, .len = strcspn(text, " ")};
-        for (unsigned id = UNKNOWN + 1; id < FIELD_COUNT; id++) {
-            if (!kw_arg_equals((struct kw_arg){text, name}, names[id])) continue;
-            field->id = id;
-            field->len = name + 1;
-        }
-        text += strcspn(text, " ");
-        text += *text == ' ';
+    for (struct kw_arg rest = kw_arg_of(format); rest.len && fields->count < KW_ARRAY_LEN(fields->list);) {
+        struct kw_arg whole = kw_arg_cut(&rest, ' '), value = whole, name = kw_arg_cut(&value, '=');
+        enum field id = find_field(name);
+        fields->list[fields->count++] = (struct kw_client_field){whole.data, id ? name.len + 1 : whole.len, id};
     }
 }
 

@@ -7,12 +7,13 @@
 
 #include <stddef.h>
 
+#include "base/net/address.h"
 #include "base/str.h"
 
 struct kw_session;
 struct kw_server_profile;
 
-enum { KW_CLIENT_FLAGS_MAX = 16, KW_CLIENT_FIELDS_MAX = 64 };
+enum { KW_CLIENT_FIELDS_MAX = 64 };
 
 /* A line format, parsed once and reused for each client. Safe to copy. */
 struct kw_client_fields {
@@ -32,7 +33,7 @@ void kw_client_fields_init_keyway(struct kw_client_fields *fields);
 void kw_client_fields_print(const struct kw_client_fields *fields, const struct kw_session *session,
                             struct kw_str *out);
 
-/* Writes the letters of the `flags` field, or "N" if no flag is set. */
-void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_MAX]);
+/* Returns the value of a field that is not a number, or NULL if it is empty. The result may be in `buffer`. */
+const char *kw_client_field_text(const struct kw_session *session, const char *name, char buffer[KW_ADDRESS_TEXT_SIZE]);
 
 #endif

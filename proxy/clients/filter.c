@@ -4,6 +4,7 @@
  */
 #include "proxy/clients/filter.h"
 
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -23,24 +24,23 @@ enum value { IDS, TYPE, USER, SECONDS, DATABASE, FLAGS, CAPABILITIES, TEXT };
 
 static const struct keyword {
     const char *name; /* Valkey 9 and later also accept a NOT- prefix */
-    enum kw_client_attr attr;
     enum kw_generation since;
     enum value value;
-} keywords[] = {
-    {"id", KW_BY_ID, KW_REDIS_7_0, IDS},
-    {"type", KW_BY_TYPE, KW_REDIS_7_0, TYPE},
-    {"user", KW_BY_USER, KW_REDIS_7_0, USER},
-    {"addr", KW_BY_ADDR, KW_REDIS_7_0, TEXT},
-    {"laddr", KW_BY_LADDR, KW_REDIS_7_0, TEXT},
-    {"maxage", KW_BY_MAXAGE, KW_REDIS_7_4, SECONDS},
-    {"name", KW_BY_NAME, KW_VALKEY_9_0, TEXT},
-    {"idle", KW_BY_IDLE, KW_VALKEY_9_0, SECONDS},
-    {"flags", KW_BY_FLAGS, KW_VALKEY_9_0, FLAGS},
-    {"lib-name", KW_BY_LIB_NAME, KW_VALKEY_9_0, TEXT},
-    {"lib-ver", KW_BY_LIB_VER, KW_VALKEY_9_0, TEXT},
-    {"db", KW_BY_DB, KW_VALKEY_9_0, DATABASE},
-    {"capa", KW_BY_CAPA, KW_VALKEY_9_0, CAPABILITIES},
-    {"ip", KW_BY_IP, KW_VALKEY_9_0, TEXT},
+} keywords[KW_CLIENT_ATTR_COUNT] = {
+    [KW_BY_ID] = {"id", KW_REDIS_7_0, IDS},
+    [KW_BY_TYPE] = {"type", KW_REDIS_7_0, TYPE},
+    [KW_BY_USER] = {"user", KW_REDIS_7_0, USER},
+    [KW_BY_ADDR] = {"addr", KW_REDIS_7_0, TEXT},
+    [KW_BY_LADDR] = {"laddr", KW_REDIS_7_0, TEXT},
+    [KW_BY_MAXAGE] = {"maxage", KW_REDIS_7_4, SECONDS},
+    [KW_BY_NAME] = {"name", KW_VALKEY_9_0, TEXT},
+    [KW_BY_IDLE] = {"idle", KW_VALKEY_9_0, SECONDS},
+    [KW_BY_FLAGS] = {"flags", KW_VALKEY_9_0, FLAGS},
+    [KW_BY_LIB_NAME] = {"lib-name", KW_VALKEY_9_0, TEXT},
+    [KW_BY_LIB_VER] = {"lib-ver", KW_VALKEY_9_0, TEXT},
+    [KW_BY_DB] = {"db", KW_VALKEY_9_0, DATABASE},
+    [KW_BY_CAPA] = {"capa", KW_VALKEY_9_0, CAPABILITIES},
+    [KW_BY_IP] = {"ip", KW_VALKEY_9_0, TEXT},
 };
 
 static void condition_clear(struct kw_client_condition *condition) {
@@ -67,15 +67,18 @@ struct parser {
     struct kw_str *error;
 };
 
-static bool fail(struct parser *parser, const char *text) {
+KW_PRINTF(2, 3) static bool fail(struct parser *parser, const char *format, ...) {
+    char text[64 + QUOTED_MAX];
+    va_list values;
+    va_start(values, format);
+    vsnprintf(text, sizeof(text), format, values);
+    va_end(values);
     kw_str_resp_error(parser->error, "ERR %s", text);
     return false;
 }
 
-static bool fail_quoting(struct parser *parser, const char *before, const struct kw_arg *arg) {
-    int len = (int)(arg->len < QUOTED_MAX ? arg->len : QUOTED_MAX);
-    kw_str_resp_error(parser->error, "ERR %s'%.*s'", before, len, arg->data);
-    return false;
+static int quoted_len(const struct kw_arg *arg) {
+    return (int)(arg->len < QUOTED_MAX ? arg->len : QUOTED_MAX);
 }
 
 static int compare_ids(const void *a, const void *b) {
@@ -131,17 +134,7 @@ static bool parse_type(struct parser *parser, struct kw_client_condition *condit
         condition->number = types[i].type;
         return true;
     }
-    return fail_quoting(parser, "Unknown client type ", arg);
-}
-
-static bool parse_seconds(struct parser *parser, struct kw_client_condition *condition, const struct keyword *keyword,
-                          const struct kw_arg *arg) {
-    char text[64];
-    bool number = kw_arg_int(arg, &condition->number);
-    if (number && condition->number > 0) return true;
-    snprintf(text, sizeof(text), "%s %s", keyword->name,
-             number ? "should be greater than 0" : "is not an integer or out of range");
-    return fail(parser, text);
+    return fail(parser, "Unknown client type '%.*s'", quoted_len(arg), arg->data);
 }
 
 /* Truncates a value that is longer than any address or name. It matches no client either way. */
@@ -151,11 +144,9 @@ static void copy_text(struct kw_client_condition *condition, const struct kw_arg
 
 static bool parse_letters(struct parser *parser, struct kw_client_condition *condition, const struct kw_arg *arg,
                           const char *letters, const char *kind) {
-    char text[64 + QUOTED_MAX];
     copy_text(condition, arg);
     if (condition->text[strspn(condition->text, letters)] == '\0') return true;
-    snprintf(text, sizeof(text), "Unknown %s found in the provided filter: %.*s", kind, QUOTED_MAX, condition->text);
-    return fail(parser, text);
+    return fail(parser, "Unknown %s found in the provided filter: %.*s", kind, QUOTED_MAX, condition->text);
 }
 
 static bool parse_value(struct parser *parser, struct kw_client_condition *condition, const struct keyword *keyword) {
@@ -165,7 +156,10 @@ static bool parse_value(struct parser *parser, struct kw_client_condition *condi
     condition->set = true;
     switch (keyword->value) {
     case TYPE: return parse_type(parser, condition, arg);
-    case SECONDS: return parse_seconds(parser, condition, keyword, arg);
+    case SECONDS:
+        if (!kw_arg_int(arg, &condition->number))
+            return fail(parser, "%s is not an integer or out of range", keyword->name);
+        return condition->number > 0 || fail(parser, "%s should be greater than 0", keyword->name);
     case FLAGS: return parse_letters(parser, condition, arg, "AbBcdeIiMNOPrRStTuUx", "flags");
     case CAPABILITIES: return parse_letters(parser, condition, arg, "r", "capa");
     case DATABASE:
@@ -173,7 +167,8 @@ static bool parse_value(struct parser *parser, struct kw_client_condition *condi
         return fail(parser, "DB is not an integer or out of range");
     case USER:
         copy_text(condition, arg);
-        return kw_users_find(parser->filter->users, arg) || fail_quoting(parser, "No such user ", arg);
+        return kw_users_find(parser->filter->users, arg) ||
+               fail(parser, "No such user '%.*s'", quoted_len(arg), arg->data);
     default: copy_text(condition, arg); return true;
     }
 }
@@ -198,7 +193,7 @@ static bool parse_condition(struct parser *parser) {
         if (inverted && keyword->value == SECONDS) break;
         if (!more && (keyword->value != IDS || parser->generation < KW_VALKEY_8_1)) break;
         struct kw_client_condition *side = inverted ? parser->filter->is_not : parser->filter->is;
-        return parse_value(parser, &side[keyword->attr], keyword);
+        return parse_value(parser, &side[i], keyword);
     }
     return fail(parser, "syntax error");
 }
@@ -245,10 +240,6 @@ void kw_client_filter_addr(struct kw_client_filter *filter, const struct kw_arg 
 
 /* ---- Matching. */
 
-static bool text_equals(const char *text, const char *want) {
-    return text && strcmp(text, want) == 0;
-}
-
 /* Compares the client's address without its port, and without brackets for IPv6. */
 static bool has_ip(const struct kw_session *session, const char *ip) {
     char address[KW_ADDRESS_TEXT_SIZE];
@@ -261,42 +252,27 @@ static bool has_ip(const struct kw_session *session, const char *ip) {
     return strcmp(address + 1, ip) == 0;
 }
 
-static bool has_flags(const struct kw_session *session, const char *letters) {
-    char flags[KW_CLIENT_FLAGS_MAX];
-    kw_client_flags(session, flags);
-    for (; *letters; letters++) {
-        if (!strchr(flags, *letters)) return false;
-    }
-    return true;
-}
-
-static bool has_address(const struct kw_session *session, const char *want, bool local) {
-    char address[KW_ADDRESS_TEXT_SIZE];
-    (local ? kw_session_local : kw_session_peer)(session, address, sizeof(address));
-    return strcmp(address, want) == 0;
+/* Compares the CLIENT LIST field of the keyword's name. A client has the flags if it has each of them. */
+static bool has_text(const struct kw_session *session, const struct keyword *keyword, const char *want) {
+    char buffer[KW_ADDRESS_TEXT_SIZE];
+    const char *text = kw_client_field_text(session, keyword->name, buffer);
+    return text && (keyword->value == FLAGS ? want[strspn(want, text)] == '\0' : strcmp(text, want) == 0);
 }
 
 static bool condition_matches(enum kw_client_attr attr, const struct kw_client_condition *want,
                               const struct kw_session *session) {
-    const struct kw_session_cold *cold = session->cold;
-    uint32_t now_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000);
+    uint32_t now_s = kw_worker_now_s(session->worker);
     switch (attr) {
     case KW_BY_ID:
         return want->id_count &&
                bsearch(&session->pipeline.id, want->sorted, want->id_count, sizeof(session->pipeline.id), compare_ids);
     case KW_BY_TYPE: return want->number == (session->subscribed ? PUBSUB : NORMAL);
-    case KW_BY_ADDR: return has_address(session, want->text, false);
-    case KW_BY_LADDR: return has_address(session, want->text, true);
     case KW_BY_MAXAGE: return now_s - session->created_s >= want->number;
     case KW_BY_IDLE: return now_s - session->last_s >= want->number;
-    case KW_BY_NAME: return cold && text_equals(cold->name, want->text);
-    case KW_BY_LIB_NAME: return cold && text_equals(cold->lib_name, want->text);
-    case KW_BY_LIB_VER: return cold && text_equals(cold->lib_version, want->text);
-    case KW_BY_FLAGS: return has_flags(session, want->text);
     case KW_BY_DB: return want->number == session->pipeline.database;
     case KW_BY_CAPA: return want->text[0] == '\0' || session->capa_redirect;
     case KW_BY_IP: return has_ip(session, want->text);
-    default: return text_equals(session->user->name, want->text);
+    default: return has_text(session, &keywords[attr], want->text);
     }
 }
 

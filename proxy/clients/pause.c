@@ -91,11 +91,6 @@ static void on_recheck(struct kw_worker *worker, void *ctx KW_UNUSED) {
     resume_sessions(worker);
 }
 
-/* Makes every worker reevaluate its paused commands. Thread-safe. */
-static void recheck_all(struct kw_server *server) {
-    kw_server_broadcast(server, on_recheck, NULL);
-}
-
 /* Returns true if EVAL or EVALSHA runs a script declared read-only. */
 static bool script_is_read_only(const struct kw_script *script) {
     return script && script->text.data && !script->is_function &&
@@ -165,7 +160,7 @@ static bool start_unpausing(struct kw_peer_task *task, struct kw_str *error KW_U
     uv_mutex_lock(&server->alert.lock);
     clear_pause(&server->alert);
     uv_mutex_unlock(&server->alert.lock);
-    recheck_all(server);
+    kw_server_broadcast(server, on_recheck, NULL); /* every worker reevaluates its paused commands */
     kw_mailbox_call(&task->home->mailbox, kw_peer_task_done, task);
     return true;
 }
@@ -178,11 +173,7 @@ const struct kw_peer_command kw_client_pause_command = {start_pausing, reply_ok,
 const struct kw_peer_command kw_client_unpause_command = {start_unpausing, reply_ok, .changes = true};
 
 void kw_cmd_client_pause(struct kw_command_call *call) {
-    if (call->argc > 4) {
-        kw_command_too_many_args(call);
-    } else {
-        kw_peers_run(call, &kw_client_pause_command);
-    }
+    if (!kw_command_too_many_args(call, 4)) kw_peers_run(call, &kw_client_pause_command);
 }
 
 void kw_cmd_client_unpause(struct kw_command_call *call) {

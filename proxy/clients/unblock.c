@@ -157,9 +157,5 @@ static void reply_count(const struct kw_peer_task *task, int resp KW_UNUSED, str
 const struct kw_peer_command kw_client_unblock_command = {start_search, reply_count, .changes = true};
 
 void kw_cmd_client_unblock(struct kw_command_call *call) {
-    if (call->argc > 4) {
-        kw_command_too_many_args(call);
-    } else {
-        kw_peers_run(call, &kw_client_unblock_command);
-    }
+    if (!kw_command_too_many_args(call, 4)) kw_peers_run(call, &kw_client_unblock_command);
 }

@@ -34,17 +34,9 @@ struct view {
 
 void kw_local_address_get(struct kw_session *session, struct kw_local_address *address) {
     const struct sockaddr_storage name = kw_stream_local(&session->stream);
+    const union kw_address local = kw_address_of(&name);
     *address = (struct kw_local_address){"127.0.0.1", session->worker->server->info.port};
-    if (name.ss_family != AF_INET && name.ss_family != AF_INET6) return;
-    if (name.ss_family == AF_INET6) {
-        const struct sockaddr_in6 *v6 = (const struct sockaddr_in6 *)&name;
-        uv_ip6_name(v6, address->host, sizeof(address->host));
-        address->port = ntohs(v6->sin6_port);
-    } else {
-        const struct sockaddr_in *v4 = (const struct sockaddr_in *)&name;
-        uv_ip4_name(v4, address->host, sizeof(address->host));
-        address->port = ntohs(v4->sin_port);
-    }
+    if (uv_ip_name(&local.any, address->host, sizeof(address->host)) == 0) address->port = ntohs(local.in.sin_port);
 }
 
 /*
@@ -166,40 +158,30 @@ static void print_nodes(struct kw_command_call *call, const struct view *view) {
     kw_str_deinit(&text);
 }
 
-/* Slots of the Redis nodes, by the state of their owner. */
-struct slot_counts {
-    unsigned owned, ok, suspect, failed;
-};
-
-static void count_slots(const struct kw_topology *topology, struct slot_counts *counts) {
-    *counts = (struct slot_counts){0};
-    if (!topology) return;
-    counts->owned = topology->owned_slots;
-    for (unsigned i = 0; i < topology->node_count; i++) {
-        const struct kw_topo_node *node = &topology->nodes[i];
-        if (node->failed) {
-            counts->failed += node->slot_count;
-        } else if (!node->reachable) {
-            counts->suspect += node->slot_count;
-        } else {
-            counts->ok += node->slot_count;
-        }
-    }
-}
-
 /* The node count and epochs match CLUSTER NODES. The state and slot counts come from the Redis nodes. */
 static void print_info(struct kw_command_call *call, const struct view *view) {
-    struct slot_counts slots;
+    const struct kw_topology *topology = call->session->worker->topology;
     struct kw_str text = {0};
     unsigned count = view->proxies->count;
-    count_slots(call->session->worker->topology, &slots);
+    /* Slots of the Redis nodes, by the state of their owner. */
+    unsigned owned = topology ? topology->owned_slots : 0, ok = 0, suspect = 0, failed = 0;
+    for (unsigned i = 0; topology && i < topology->node_count; i++) {
+        const struct kw_topo_node *node = &topology->nodes[i];
+        if (node->failed) {
+            failed += node->slot_count;
+        } else if (!node->reachable) {
+            suspect += node->slot_count;
+        } else {
+            ok += node->slot_count;
+        }
+    }
     kw_str_printf(&text,
                   "cluster_state:%s\r\ncluster_slots_assigned:%u\r\ncluster_slots_ok:%u\r\ncluster_slots_pfail:%u\r\n"
                   "cluster_slots_fail:%u\r\ncluster_known_nodes:%u\r\ncluster_size:%u\r\ncluster_current_epoch:%u\r\n"
                   "cluster_my_epoch:%u\r\ncluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n"
                   "total_cluster_links_buffer_limit_exceeded:0\r\n",
-                  slots.owned == KW_SLOT_COUNT ? "ok" : "fail", slots.owned, slots.ok, slots.suspect, slots.failed,
-                  count, count, count, view->self + 1);
+                  owned == KW_SLOT_COUNT ? "ok" : "fail", owned, ok, suspect, failed, count, count, count,
+                  view->self + 1);
     if (is_draining(call->session)) kw_str_append_text(&text, KW_PROXY_WATCH_DRAINING);
     kw_str_resp_verbatim(call->out, call->resp, text.data, text.len);
     kw_str_deinit(&text);

@@ -44,22 +44,9 @@ static bool is_proxy_setting(const struct kw_arg *name) {
     return false;
 }
 
-/* Hands the request to the main thread, which completes it. Called after the nodes have replied. */
-static bool continue_on_main(struct kw_worker *worker, struct kw_request *parent, const struct kw_arg *argv,
-                             size_t argc, kw_job_fn *run) {
-    kw_job_start(worker, parent, argv, argc, run);
-    return false;
-}
-
 static void args_free(void *context) {
     kw_args_deinit(context);
     kw_free(context);
-}
-
-static struct kw_args *args_copy(const struct kw_arg *argv, size_t argc) {
-    struct kw_args *args = kw_calloc(1, sizeof(*args));
-    kw_args_add(args, argv, argc);
-    return args;
 }
 
 /* ---- GET */
@@ -124,7 +111,7 @@ static void run_get(struct kw_server *server, const struct kw_arg *argv, size_t 
         pairs.count++;
     }
     kw_str_resp_map(out, resp, pairs.count);
-    if (pairs.text.len) kw_str_append(out, pairs.text.data, pairs.text.len);
+    kw_str_append(out, pairs.text.data, pairs.text.len);
     kw_str_deinit(&pairs.text);
 }
 
@@ -132,12 +119,13 @@ static bool on_get_reply(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_args *args = parent->group->context;
     redisReply *reply = kw_reply_parse(&parent->group->parts[0]->reply);
     kw_args_add_text(args, "");
-    for (size_t i = 0; reply && i < kw_redis_len(reply); i++) {
+    for (size_t i = 0; i < kw_redis_len(reply); i++) {
         const redisReply *text = kw_redis_at_of(reply, i, REDIS_REPLY_STRING);
         kw_args_add(args, &(struct kw_arg){text ? text->str : "", text ? text->len : 0}, 1);
     }
     if (reply) freeReplyObject(reply);
-    return continue_on_main(worker, parent, args->argv, args->argc, run_get);
+    kw_job_start(worker, parent, args->argv, args->argc, run_get); /* the main thread completes the request */
+    return false;
 }
 
 void kw_cmd_config_get(struct kw_command_call *call) {
@@ -214,26 +202,26 @@ static struct set_context *set_context_new(const struct kw_server *server, const
     return context;
 }
 
-static void on_stored(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply, void *ctx) {
-    struct kw_args *proxy_args = ctx;
+static void on_stored(struct kw_job *job) {
+    const struct kw_args *proxy_args = &((const struct set_context *)job->req->group->context)->proxy_args;
+    const char *reply = job->out.data;
     struct kw_str out = {0};
-    if (reply->data[0] == '-') {
+    if (reply[0] == '-') {
         kw_str_resp_error(
             &out,
             "ERR CONFIG SET changed the Redis nodes, but the metadata service did not confirm that it "
             "stored the change (%.*s). A node that restarts may get the old value. Run the command again.%s",
-            (int)strcspn(reply->data + 1, "\r"), reply->data + 1,
+            (int)strcspn(reply + 1, "\r"), reply + 1,
             proxy_args->argc ? " Keyway's own settings were not changed." : "");
     } else if (proxy_args->argc == 0) {
         kw_str_resp_simple(&out, "OK");
     }
     if (out.len) {
-        kw_request_finish_async(worker, req, &out);
+        kw_request_finish_async(job->home, job->req, &out);
     } else {
-        kw_job_start(worker, req, proxy_args->argv, proxy_args->argc, run_set);
+        kw_job_start(job->home, job->req, proxy_args->argv, proxy_args->argc, run_set);
     }
     kw_str_deinit(&out);
-    args_free(proxy_args);
 }
 
 static bool on_set_replies(struct kw_worker *worker, struct kw_request *parent) {
@@ -250,12 +238,14 @@ static bool on_set_replies(struct kw_worker *worker, struct kw_request *parent) 
         }
     }
     if (!failed && context->store.argc) {
-        kw_keyway_write(worker, parent, context->store.argv, context->store.argc, on_stored,
-                        args_copy(proxy_args->argv, proxy_args->argc));
+        kw_keyway_write(worker, parent, context->store.argv, context->store.argc, on_stored);
+        return false;
+    }
+    if (!failed && proxy_args->argc) {
+        kw_job_start(worker, parent, proxy_args->argv, proxy_args->argc, run_set);
         return false;
     }
     if (!failed) {
-        if (proxy_args->argc) return continue_on_main(worker, parent, proxy_args->argv, proxy_args->argc, run_set);
         kw_request_reply_text(worker, parent, "+OK\r\n", 5);
         return true;
     }

@@ -106,7 +106,7 @@ static void append_number(struct kw_gathered *all, const char *name) {
 }
 
 struct ranked_key {
-    struct kw_str name; /* owned; the client-visible name */
+    struct kw_arg name; /* owned; the client-visible name */
     long long weight;
 };
 
@@ -122,14 +122,10 @@ static void ranking_add(struct ranking *ranking, const redisReply *stored, long 
     char *buffer = kw_malloc(stored->len + 1);
     struct kw_arg name = kw_namespace_client_name(ns, (struct kw_arg){stored->str, stored->len}, buffer);
     size_t at = 0;
-    for (; at < ranking->count; at++) {
-        const struct kw_str *known = &ranking->keys[at].name;
-        if (known->len == name.len && memcmp(known->data, name.data, name.len) == 0) break;
-    }
+    while (at < ranking->count && !kw_arg_same(ranking->keys[at].name, name)) at++;
     if (at == ranking->count) {
         ranking->keys = kw_realloc(ranking->keys, ++ranking->count * sizeof(*ranking->keys));
-        ranking->keys[at] = (struct ranked_key){0};
-        kw_str_append(&ranking->keys[at].name, name.data, name.len);
+        ranking->keys[at] = (struct ranked_key){{kw_strndup(name.data, name.len), name.len}, 0};
     }
     ranking->keys[at].weight += weight;
     kw_free(buffer);
@@ -161,7 +157,7 @@ static void append_ranking(struct kw_gathered *all, const char *name) {
             kw_str_resp_bulk(all->out, ranking.keys[i].name.data, ranking.keys[i].name.len);
             kw_str_resp_int(all->out, ranking.keys[i].weight);
         }
-        kw_str_deinit(&ranking.keys[i].name);
+        kw_free((void *)ranking.keys[i].name.data);
     }
     kw_free(ranking.keys);
 }

@@ -125,13 +125,15 @@ static void set_server(struct info *info) {
     kw_str_deinit(&listener);
 }
 
+struct count {
+    const char *field;
+    unsigned long long value;
+};
+
 static void set_counts(struct info *info) {
     struct kw_server *server = info->server;
     struct kw_receivers *receivers = server->receivers;
-    const struct {
-        const char *field;
-        uint64_t value;
-    } counts[] = {
+    const struct count counts[] = {
         {"connected_clients", info->stats.clients},
         {"cluster_connections", 0},
         {"maxclients", (uint64_t)atomic_load(&server->client_limit.clients)},
@@ -155,7 +157,7 @@ static void set_counts(struct info *info) {
         {"pubsubshard_channels", kw_receivers_count(receivers, KW_TOPIC_SHARD)},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(counts); i++) {
-        kw_info_merge_set(&info->text, counts[i].field, "%llu", (unsigned long long)counts[i].value);
+        kw_info_merge_set(&info->text, counts[i].field, "%llu", counts[i].value);
     }
 }
 
@@ -248,9 +250,7 @@ static void print_shards(const struct info *info, struct kw_str *out) {
     for (int i = kw_topology_next_shard(topology, ids, 0); i >= 0; i = kw_topology_next_shard(topology, ids, ids[i])) {
         const struct kw_topo_node *node = &topology->nodes[i];
         const char *state = node->failed ? "failed" : node->reachable ? "ok" : "unreachable";
-        for (size_t j = 0; j < info->fenced.argc; j++) {
-            if (kw_arg_equals(info->fenced.argv[j], node->addr)) state = "fenced";
-        }
+        if (kw_args_contain(&info->fenced, kw_arg_of(node->addr))) state = "fenced";
         kw_str_printf(out, "shard%u:primary=%s,slots=%u,replicas=%u,state=%s\r\n", ids[i], node->addr, node->slot_count,
                       node->replica_count, state);
     }
@@ -261,28 +261,33 @@ static void print_keyway(struct info *info, struct kw_str *out) {
     const struct kw_topology *topology = info->topology;
     struct rusage self;
     getrusage(RUSAGE_SELF, &self);
-    kw_str_printf(
-        out,
-        "%s# Keyway\r\nkeyway_version:%s\r\nworkers:%u\r\nproxy_used_memory:%zu\r\nproxy_max_rss:%ld\r\n"
-        "buffer_pool_bytes:%llu\r\nrequests_in_flight:%llu\r\nrequests_waiting:%llu\r\nupstream_links:%llu\r\n"
-        "redirects_followed:%llu\r\nclient_output_limit_disconnections:%llu\r\nlogins_denied:%llu\r\nlimits_denied:%"
-        "llu\r\ntopology_version:%"
-        "llu\r\n"
-        "shards:%u\r\nshards_answering:%u\r\nslots_assigned:%u\r\n",
-        out->len ? "\r\n" : "", KW_VERSION, info->server->worker_count, kw_alloc_used_bytes(), self.ru_maxrss * 1024,
-        (unsigned long long)info->stats.pool_bytes, (unsigned long long)info->stats.inflight,
-        (unsigned long long)info->stats.parked, (unsigned long long)info->stats.links,
-        (unsigned long long)info->stats.redirects, (unsigned long long)info->stats.output_limit_closed,
-        (unsigned long long)info->stats.logins_denied, (unsigned long long)info->stats.limits_denied,
-        (unsigned long long)(topology ? topology->version : 0), topology ? topology->primary_count : 0, info->replied,
-        topology ? topology->owned_slots : 0);
-    kw_str_printf(out,
-                  "cross_slot_transactions:%llu\r\ncross_slot_errors:%llu\r\ncross_slot_retries:%llu\r\n"
-                  "cross_slot_recoveries:%llu\r\n",
-                  (unsigned long long)info->stats.txns, (unsigned long long)info->stats.txn_errors,
-                  (unsigned long long)info->stats.txn_retries, (unsigned long long)info->stats.txn_recoveries);
-    kw_str_printf(out, "coalesced_reads:%llu\r\n", (unsigned long long)info->stats.coalesced);
-    kw_str_printf(out, "requests_orphaned:%llu\r\n", info->orphans);
+    const struct kw_stats *stats = &info->stats;
+    const struct count counts[] = {
+        {"workers", info->server->worker_count},
+        {"proxy_used_memory", kw_alloc_used_bytes()},
+        {"proxy_max_rss", (uint64_t)self.ru_maxrss * 1024},
+        {"buffer_pool_bytes", stats->pool_bytes},
+        {"requests_in_flight", stats->inflight},
+        {"requests_waiting", stats->parked},
+        {"upstream_links", stats->links},
+        {"redirects_followed", stats->redirects},
+        {"client_output_limit_disconnections", stats->output_limit_closed},
+        {"logins_denied", stats->logins_denied},
+        {"limits_denied", stats->limits_denied},
+        {"topology_version", topology ? topology->version : 0},
+        {"shards", topology ? topology->primary_count : 0},
+        {"shards_answering", info->replied},
+        {"slots_assigned", topology ? topology->owned_slots : 0},
+        {"cross_slot_transactions", stats->txns},
+        {"cross_slot_errors", stats->txn_errors},
+        {"cross_slot_retries", stats->txn_retries},
+        {"cross_slot_recoveries", stats->txn_recoveries},
+        {"coalesced_reads", stats->coalesced},
+        {"requests_orphaned", info->orphans},
+    };
+    kw_str_printf(out, "%s# Keyway\r\nkeyway_version:%s\r\n", out->len ? "\r\n" : "", KW_VERSION);
+    for (size_t i = 0; i < KW_ARRAY_LEN(counts); i++)
+        kw_str_printf(out, "%s:%llu\r\n", counts[i].field, counts[i].value);
     kw_discovery_print_stats(out);
     kw_tls_info(out);
     kw_str_printf(out, "metrics_port:%u\r\n", info->server->info.metrics_port);
@@ -313,29 +318,34 @@ static void print_metadata(struct info *info, struct kw_str *out) {
 /* ---- The reply. */
 
 static void finish(struct kw_worker *worker KW_UNUSED, void *context, int resp, struct kw_str *out) {
-    static void (*const setters[])(struct info *) = {
-        set_server, set_counts, set_cpu, set_statistics, set_cluster,
-    };
     struct info *info = context;
     struct kw_str text = {0};
-    for (size_t i = 0; i < KW_ARRAY_LEN(setters); i++) setters[i](info);
+    set_server(info);
+    set_counts(info);
+    set_cpu(info);
+    set_statistics(info);
+    set_cluster(info);
     /* A client that discovers replicas must not connect to a node. */
     kw_info_merge_set_replica_address(&info->text, info->address.host, info->address.port);
     kw_info_merge_print(&info->text, &text);
     if (info->keyway) print_keyway(info, &text);
     if (info->metadata) print_metadata(info, &text);
     if (info->per_shard) print_per_shard(info, &text);
-    kw_str_resp_verbatim(out, resp, text.data ? text.data : "", text.len);
+    kw_str_resp_verbatim(out, resp, text.data, text.len);
     kw_str_deinit(&text);
 }
 
-static void start_visit(struct kw_worker *worker, struct kw_request *req, struct info *info) {
-    struct kw_visit visit = {collect_worker, finish, info_free, info};
-    kw_visit_start(worker, req, &visit);
+/* Returns true if the client has requested this Redis section, by name or as part of a group. */
+static bool wants_section(const struct info *info, const char *name, bool by_default) {
+    const struct kw_arg *argv = info->sections.argv;
+    size_t argc = info->sections.argc;
+    if (by_default && (argc == 0 || kw_info_has_section(argv, argc, "default"))) return true;
+    return kw_info_has_section(argv, argc, name) || kw_info_has_section(argv, argc, "all") ||
+           kw_info_has_section(argv, argc, "everything");
 }
 
 /* Adds a template of empty fields for when no shard has replied. The proxy's values are filled in later. */
-static void add_template(struct info *info, const struct kw_arg *argv, size_t argc) {
+static void add_template(struct info *info) {
     static const struct {
         const char *name, *text;
         bool by_default;
@@ -357,11 +367,9 @@ static void add_template(struct info *info, const struct kw_arg *argv, size_t ar
         {"errorstats", "# Errorstats\r\n", true},
         {"cluster", "# Cluster\r\ncluster_enabled:\r\n", true},
     };
-    bool all = kw_info_has_section(argv, argc, "all") || kw_info_has_section(argv, argc, "everything");
-    bool defaults = argc == 0 || kw_info_has_section(argv, argc, "default");
     struct kw_str text = {0};
     for (size_t i = 0; i < KW_ARRAY_LEN(sections); i++) {
-        if (all || (defaults && sections[i].by_default) || kw_info_has_section(argv, argc, sections[i].name)) {
+        if (wants_section(info, sections[i].name, sections[i].by_default)) {
             kw_str_append_text(&text, sections[i].text);
         }
     }
@@ -369,6 +377,11 @@ static void add_template(struct info *info, const struct kw_arg *argv, size_t ar
     const char *version = info->topology ? info->topology->server_version : "";
     kw_info_merge_set(&info->text, "redis_version", "%s", version[0] ? version : "7.0.15");
     kw_str_deinit(&text);
+}
+
+static void start_visit(struct kw_worker *worker, struct kw_request *req, struct info *info) {
+    if (info->redis && info->replied == 0) add_template(info);
+    kw_visit_start(worker, req, &(struct kw_visit){collect_worker, finish, info_free, info});
 }
 
 /* Merges one shard's reply: a bulk string, followed by the database sizes if `with_sizes` is set. */
@@ -393,8 +406,7 @@ static void merge_shard_reply(struct kw_worker *worker, struct info *info, struc
     if (info->redis && len - header > 2) kw_info_merge_add(&info->text, text + header, len - header - 2);
     if (info->per_shard && len > header) kw_str_append(&info->shard_text, text + header, len - header);
     if (info->keyway && kw_node_info_parse(&node, text, len) && kw_node_info_is_fenced(&node)) {
-        struct kw_arg address = kw_arg_of(kw_group_part_name(worker, part));
-        kw_args_add(&info->fenced, &address, 1);
+        kw_args_add_text(&info->fenced, kw_group_part_name(worker, part));
     }
     kw_free(text);
 }
@@ -425,7 +437,6 @@ static bool on_shard_replies(struct kw_worker *worker, struct kw_request *parent
     }
     kw_info_merge_derive(&info->text);
     if (info->with_sizes) set_keyspace(info);
-    if (info->redis && info->replied == 0) add_template(info, info->sections.argv, info->sections.argc);
     start_visit(worker, parent, info);
     return false;
 }
@@ -437,20 +448,10 @@ static void parse_sections(struct info *info, const struct kw_arg *argv, size_t 
     info->metadata = everything || kw_info_has_section(argv, argc, "metadata");
     info->per_shard = argc == 1 && kw_info_has_section(argv, argc, "shards");
     for (size_t i = 0; i < argc && !info->per_shard; i++) {
-        if (kw_info_has_section(&argv[i], 1, "keyway") || kw_info_has_section(&argv[i], 1, "metadata")) continue;
+        if (kw_arg_is(&argv[i], "keyway") || kw_arg_is(&argv[i], "metadata")) continue;
         kw_args_add(&info->sections, &argv[i], 1);
     }
     info->redis = argc == 0 || info->sections.argc > 0;
-}
-
-/* Returns true if the Keyspace section is requested and must be split by database. */
-static bool needs_sizes(const struct info *info) {
-    static const char *const with_keyspace[] = {"keyspace", "all", "default", "everything"};
-    if (!info->redis || kw_server_limits(info->server)->databases <= 1) return false;
-    for (size_t i = 0; i < KW_ARRAY_LEN(with_keyspace); i++) {
-        if (kw_info_has_section(info->sections.argv, info->sections.argc, with_keyspace[i])) return true;
-    }
-    return info->sections.argc == 0;
 }
 
 /* Returns true if the shards must be queried. The proxy keeps its own command and error statistics. */
@@ -458,8 +459,7 @@ static bool needs_shards(const struct info *info) {
     if (info->keyway || info->per_shard || (info->redis && info->sections.argc == 0)) return true;
     for (size_t i = 0; i < info->sections.argc; i++) {
         const struct kw_arg *section = &info->sections.argv[i];
-        if (!kw_info_has_section(section, 1, "commandstats") && !kw_info_has_section(section, 1, "errorstats"))
-            return true;
+        if (!kw_arg_is(section, "commandstats") && !kw_arg_is(section, "errorstats")) return true;
     }
     return false;
 }
@@ -489,12 +489,13 @@ void kw_cmd_info(struct kw_command_call *call) {
     info->topology = worker->topology ? kw_topology_ref(worker->topology) : NULL;
     parse_sections(info, call->argv + 1, call->argc - 1);
     if (!needs_shards(info) || !worker->topology) {
-        if (info->redis) add_template(info, info->sections.argv, info->sections.argc);
         start_visit(worker, kw_request_new_async(&session->pipeline, call->cmd), info);
         return;
     }
     struct kw_str query = {0};
-    info->with_sizes = needs_sizes(info);
+    /* With several databases, the Keyspace section must be split by database. */
+    info->with_sizes =
+        info->redis && kw_server_limits(info->server)->databases > 1 && wants_section(info, "keyspace", true);
     build_query(info, &query);
     struct kw_broadcast_options options = {
         .merge = on_shard_replies,

@@ -136,9 +136,9 @@ static bool matches(const char *pattern, const char *name) {
     return memcmp(name, pattern, len) == 0 && (any_end || name_len == len);
 }
 
-static enum combine rule_of(const char *name, size_t len) {
+static enum combine rule_of(struct kw_arg name) {
     char text[64];
-    snprintf(text, sizeof(text), "%.*s", (int)len, name);
+    snprintf(text, sizeof(text), "%.*s", (int)name.len, name.data);
     for (size_t i = 0; i < KW_ARRAY_LEN(rules); i++) {
         if (matches(rules[i].pattern, text)) return rules[i].combine;
     }
@@ -152,11 +152,8 @@ static bool is_numbered(const char *name, const char *prefix) {
 
 /* Returns true if the set of fields in this section can differ between servers. */
 static bool has_dynamic_fields(const char *section) {
-    static const char *const dynamic[] = {"Keyspace", "Keysizes", "Latencystats"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(dynamic); i++) {
-        if (strcasecmp(dynamic[i], section) == 0) return true;
-    }
-    return false;
+    return strcasecmp(section, "Keyspace") == 0 || strcasecmp(section, "Keysizes") == 0 ||
+           strcasecmp(section, "Latencystats") == 0;
 }
 
 static bool is_other_database(const char *name) {
@@ -196,17 +193,16 @@ static long long saturating_add(long long a, long long b) {
 }
 
 /* Appends the combination of two numbers. Returns false if either is not a number. */
-static bool combine_numbers(struct kw_str *out, enum combine method, const char *a, size_t a_len, const char *b,
-                            size_t b_len) {
+static bool combine_numbers(struct kw_str *out, enum combine method, struct kw_arg a, struct kw_arg b) {
     const char *tail, *other;
-    struct number x = parse_number(a, a_len, &tail), y = parse_number(b, b_len, &other);
+    struct number x = parse_number(a.data, a.len, &tail), y = parse_number(b.data, b.len, &other);
     if (x.decimals < 0 || y.decimals < 0) return false;
     bool x_unset = x.integer == -1 && !x.decimals, y_unset = y.integer == -1 && !y.decimals;
     bool adds = (method == SUM || (method == LIMIT && x.integer && y.integer)) && !x_unset && !y_unset;
     bool lowest = method == MIN || method == LIMIT;
     bool take_x = method == FIRST || (lowest ? x.value <= y.value : x.value >= y.value);
     if (!adds) {
-        kw_str_append(out, take_x ? a : b, take_x ? a_len : b_len);
+        kw_str_append(out, take_x ? a.data : b.data, take_x ? a.len : b.len);
     } else if (x.decimals || y.decimals) {
         kw_str_printf(out, "%.*f%s", x.decimals > y.decimals ? x.decimals : y.decimals, x.value + y.value, tail);
     } else {
@@ -218,77 +214,71 @@ static bool combine_numbers(struct kw_str *out, enum combine method, const char 
 /* ---- "a=1,b=2" */
 
 struct pair {
-    const char *name, *value; /* borrowed */
-    size_t name_len, value_len;
+    struct kw_arg name, value; /* borrowed */
 };
 
-/* Parses the next pair and advances *text past it. Returns false at the end. */
-static bool next_pair(const char **text, struct pair *pair) {
-    if (!**text) return false;
-    size_t len = strcspn(*text, ","), name = strcspn(*text, "=,");
-    size_t skip = name < len;
-    *pair = (struct pair){*text, *text + name + skip, name, len - name - skip};
-    *text += len + ((*text)[len] == ',');
+/* Parses the next pair and advances `list` past it. Returns false at the end. */
+static bool next_pair(struct kw_arg *list, struct pair *pair) {
+    if (!list->len) return false;
+    pair->value = kw_arg_cut(list, ',');
+    pair->name = kw_arg_cut(&pair->value, '=');
     return true;
 }
 
-static bool find_pair(const char *text, const struct pair *key, struct pair *found) {
-    while (next_pair(&text, found)) {
-        if (found->name_len == key->name_len && memcmp(found->name, key->name, key->name_len) == 0) return true;
+/* Returns the value of that name, whose data is NULL if the list has none. */
+static struct kw_arg find_value(struct kw_arg list, struct kw_arg name) {
+    for (struct pair pair; next_pair(&list, &pair);) {
+        if (kw_arg_same(pair.name, name)) return pair.value;
     }
-    return false;
+    return (struct kw_arg){0};
 }
 
-static double pair_number(const char *text, const char *name) {
-    struct pair found, key = {.name = name, .name_len = strlen(name)};
-    return find_pair(text, &key, &found) ? strtod(found.value, NULL) : 0;
+static double pair_number(struct kw_arg list, const char *name) {
+    const char *value = find_value(list, kw_arg_of(name)).data;
+    return value ? strtod(value, NULL) : 0;
 }
 
 /* Returns the mean TTL, weighted by the number of keys with an expiry. */
-static double mean_ttl(const char *a, const char *b) {
+static double mean_ttl(struct kw_arg a, struct kw_arg b) {
     double x = pair_number(a, "expires"), y = pair_number(b, "expires");
     return x + y > 0 ? (x * pair_number(a, "avg_ttl") + y * pair_number(b, "avg_ttl")) / (x + y) : 0;
 }
 
-static void append_pair(struct kw_str *out, enum combine method, const struct pair *pair, const char *a,
-                        const char *b) {
-    struct pair other;
-    if (method == NO_RULE) method = rule_of(pair->name, pair->name_len);
-    if (out->len) kw_str_append(out, ",", 1);
-    kw_str_append(out, pair->name, pair->name_len);
-    kw_str_append(out, "=", 1);
-    if (pair->name_len == 7 && memcmp(pair->name, "avg_ttl", 7) == 0) {
+static void append_pair(struct kw_str *out, enum combine method, const struct pair *pair, struct kw_arg a,
+                        struct kw_arg b) {
+    if (method == NO_RULE) method = rule_of(pair->name);
+    kw_str_printf(out, "%s%.*s=", out->len ? "," : "", (int)pair->name.len, pair->name.data);
+    if (kw_arg_equals(pair->name, "avg_ttl")) {
         kw_str_printf(out, "%.0f", mean_ttl(a, b));
-    } else if (!find_pair(b, pair, &other) ||
-               !combine_numbers(out, method, pair->value, pair->value_len, other.value, other.value_len)) {
-        kw_str_append(out, pair->value, pair->value_len);
+    } else if (!combine_numbers(out, method, pair->value, find_value(b, pair->name))) {
+        kw_str_append(out, pair->value.data, pair->value.len);
     }
 }
 
 /* Returns the size of a Keysizes bucket name ("512", "2K"), or -1 for any other name. */
 static double bucket_size(const struct pair *pair) {
     static const char units[] = "KMGT";
-    if (!isdigit((unsigned char)pair->name[0])) return -1;
+    if (!isdigit((unsigned char)pair->name.data[0])) return -1;
     char *end;
-    double size = strtod(pair->name, &end);
+    double size = strtod(pair->name.data, &end);
     const char *unit = *end ? strchr(units, *end) : NULL;
     for (const char *u = units; unit && u <= unit; u++) size *= 1024;
     return size;
 }
 
 /* Merges two lists of pairs. A pair that only `b` has is inserted in size order, or appended. */
-static void combine_pairs(struct kw_str *out, enum combine method, const char *a, const char *b) {
-    struct pair left, right, found;
-    const char *rest = b;
+static void combine_pairs(struct kw_str *out, enum combine method, struct kw_arg a, struct kw_arg b) {
+    struct pair left, right;
+    struct kw_arg rest = b;
     bool more = next_pair(&rest, &right);
-    for (const char *at = a; next_pair(&at, &left);) {
+    for (struct kw_arg at = a; next_pair(&at, &left);) {
         for (; more && bucket_size(&right) < bucket_size(&left); more = next_pair(&rest, &right)) {
-            if (!find_pair(a, &right, &found)) append_pair(out, method, &right, a, "");
+            if (!find_value(a, right.name).data) append_pair(out, method, &right, a, kw_arg_of(""));
         }
         append_pair(out, method, &left, a, b);
     }
     for (; more; more = next_pair(&rest, &right)) {
-        if (!find_pair(a, &right, &found)) append_pair(out, method, &right, a, "");
+        if (!find_value(a, right.name).data) append_pair(out, method, &right, a, kw_arg_of(""));
     }
 }
 
@@ -303,8 +293,8 @@ static void combine(struct kw_info_line *line, const char *value) {
     } else if (method == SAME) {
         if (strcmp(current, value) == 0) kw_str_append_text(&out, value);
     } else if (strchr(current, '=') && strchr(value, '=')) {
-        combine_pairs(&out, method, current, value);
-    } else if (!combine_numbers(&out, method, current, strlen(current), value, strlen(value))) {
+        combine_pairs(&out, method, kw_arg_of(current), kw_arg_of(value));
+    } else if (!combine_numbers(&out, method, kw_arg_of(current), kw_arg_of(value))) {
         kw_str_append_text(&out, current);
     }
     kw_str_deinit(&line->value);
@@ -313,8 +303,7 @@ static void combine(struct kw_info_line *line, const char *value) {
 
 /* ---- Lines. */
 
-static void insert(struct kw_info_merge *merge, size_t at, bool header, const char *name, size_t name_len,
-                   const char *value, size_t value_len) {
+static void insert(struct kw_info_merge *merge, size_t at, bool header, struct kw_arg name, struct kw_arg value) {
     if (merge->count == merge->cap) {
         merge->cap = merge->cap ? merge->cap * 2 : 256;
         merge->lines = kw_realloc(merge->lines, merge->cap * sizeof(*merge->lines));
@@ -322,9 +311,8 @@ static void insert(struct kw_info_merge *merge, size_t at, bool header, const ch
     memmove(&merge->lines[at + 1], &merge->lines[at], (merge->count - at) * sizeof(*merge->lines));
     merge->count++;
     struct kw_info_line *line = &merge->lines[at];
-    *line =
-        (struct kw_info_line){.header = header, .name = kw_strndup(name, name_len), .rule = rule_of(name, name_len)};
-    kw_str_append(&line->value, value, value_len);
+    *line = (struct kw_info_line){.header = header, .name = kw_strndup(name.data, name.len), .rule = rule_of(name)};
+    kw_str_append(&line->value, value.data, value.len);
 }
 
 static void line_free(struct kw_info_line *line) {
@@ -333,10 +321,9 @@ static void line_free(struct kw_info_line *line) {
 }
 
 /* Returns the index of the section's header, or merge->count if it is missing. */
-static size_t find_section(const struct kw_info_merge *merge, const char *name, size_t len) {
+static size_t find_section(const struct kw_info_merge *merge, struct kw_arg name) {
     for (size_t i = 0; i < merge->count; i++) {
-        const struct kw_info_line *line = &merge->lines[i];
-        if (line->header && strncasecmp(line->name, name, len) == 0 && line->name[len] == '\0') return i;
+        if (merge->lines[i].header && kw_arg_is(&name, merge->lines[i].name)) return i;
     }
     return merge->count;
 }
@@ -349,41 +336,35 @@ static size_t section_end(const struct kw_info_merge *merge, size_t header) {
 }
 
 /* Merges a field from a later server. `section` is the index of its header. */
-static void merge_field(struct kw_info_merge *merge, size_t section, const char *name, size_t name_len,
-                        const char *value, size_t value_len) {
+static void merge_field(struct kw_info_merge *merge, size_t section, struct kw_arg name, struct kw_arg value) {
     size_t end = section_end(merge, section);
     for (size_t at = section + 1; at < end; at++) {
-        struct kw_info_line *line = &merge->lines[at];
-        if (strncmp(line->name, name, name_len) != 0 || line->name[name_len] != '\0') continue;
-        char *text = kw_strndup(value, value_len);
-        combine(line, text);
+        if (!kw_arg_equals(name, merge->lines[at].name)) continue;
+        char *text = kw_strndup(value.data, value.len);
+        combine(&merge->lines[at], text);
         kw_free(text);
         return;
     }
-    if (has_dynamic_fields(merge->lines[section].name)) insert(merge, end, false, name, name_len, value, value_len);
+    if (has_dynamic_fields(merge->lines[section].name)) insert(merge, end, false, name, value);
 }
 
 /* Parses one "name:value" line. `replicas` counts this server's online replicas so far. */
-static void parse_field(struct kw_info_merge *merge, size_t section, const char *line, size_t len, unsigned *replicas) {
-    const char *colon = memchr(line, ':', len);
-    char name[64];
-    if (!colon || colon == line) return;
-    size_t name_len = (size_t)(colon - line);
-    snprintf(name, sizeof(name), "%.*s", (int)name_len, line);
-    if ((is_numbered(name, "listener") && strcmp(name, "listener0") != 0) || is_other_database(name)) return;
-    const char *value = colon + 1;
-    size_t value_len = len - name_len - 1;
-    if (is_numbered(name, "slave")) {
+static void parse_field(struct kw_info_merge *merge, size_t section, struct kw_arg line, unsigned *replicas) {
+    struct kw_arg value = line, name = kw_arg_cut(&value, ':');
+    char text[64];
+    if (name.len == 0 || name.len == line.len) return;
+    snprintf(text, sizeof(text), "%.*s", (int)name.len, name.data);
+    if ((is_numbered(text, "listener") && strcmp(text, "listener0") != 0) || is_other_database(text)) return;
+    if (is_numbered(text, "slave")) {
         /* WAIT does not count a follower, or a replica that is still synchronizing. */
-        if (!memmem(value, value_len, "state=online", strlen("state=online")) || kw_node_info_is_follower(line, len))
-            return;
-        name_len = (size_t)snprintf(name, sizeof(name), "slave%u", (*replicas)++);
-        line = name;
+        if (!memmem(value.data, value.len, "state=online", strlen("state=online"))) return;
+        if (kw_node_info_is_follower(line.data, line.len)) return;
+        name = (struct kw_arg){text, (size_t)snprintf(text, sizeof(text), "slave%u", (*replicas)++)};
     }
     if (merge->merged == 0) {
-        insert(merge, merge->count, false, line, name_len, value, value_len);
+        insert(merge, merge->count, false, name, value);
     } else if (section < merge->count) {
-        merge_field(merge, section, line, name_len, value, value_len);
+        merge_field(merge, section, name, value);
     }
 }
 
@@ -414,20 +395,18 @@ static void limit_replicas(struct kw_info_merge *merge, unsigned count) {
 }
 
 void kw_info_merge_add(struct kw_info_merge *merge, const char *text, size_t len) {
-    const char *end = text + len;
     size_t section = merge->count;
     unsigned replicas = 0;
-    while (text < end) {
-        const char *stop = memchr(text, '\n', (size_t)(end - text));
-        size_t line = (size_t)((stop ? stop : end) - text);
-        size_t trimmed = line && text[line - 1] == '\r' ? line - 1 : line;
-        if (trimmed > 2 && text[0] == '#' && !kw_arg_equals((struct kw_arg){text, trimmed}, "# keyway")) {
-            if (merge->merged == 0) insert(merge, merge->count, true, text + 2, trimmed - 2, "", 0);
-            section = find_section(merge, text + 2, trimmed - 2);
-        } else if (text[0] != '#' && !is_keyway_module_line(text, trimmed)) {
-            parse_field(merge, section, text, trimmed, &replicas);
+    for (struct kw_arg rest = {text, len}; rest.len;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (line.len && line.data[line.len - 1] == '\r') line.len--;
+        if (line.len > 2 && line.data[0] == '#' && !kw_arg_equals(line, "# keyway")) {
+            struct kw_arg name = {line.data + 2, line.len - 2};
+            if (merge->merged == 0) insert(merge, merge->count, true, name, kw_arg_of(""));
+            section = find_section(merge, name);
+        } else if (line.data[0] != '#' && !is_keyway_module_line(line.data, line.len)) {
+            parse_field(merge, section, line, &replicas);
         }
-        text += line + (stop != NULL);
     }
     limit_replicas(merge, replicas);
     merge->merged++;
@@ -457,13 +436,11 @@ const char *kw_info_merge_get(const struct kw_info_merge *merge, const char *fie
 void kw_info_merge_set(struct kw_info_merge *merge, const char *field, const char *fmt, ...) {
     struct kw_info_line *line = find_field(merge, field, strlen(field));
     if (!line) return;
-    char text[1024];
+    kw_str_clear(&line->value);
     va_list args;
     va_start(args, fmt);
-    vsnprintf(text, sizeof(text), fmt, args);
+    kw_str_vprintf(&line->value, fmt, args);
     va_end(args);
-    kw_str_clear(&line->value);
-    kw_str_append_text(&line->value, text);
 }
 
 void kw_info_merge_set_replica_address(struct kw_info_merge *merge, const char *host, unsigned port) {
@@ -479,16 +456,18 @@ void kw_info_merge_set_replica_address(struct kw_info_merge *merge, const char *
 }
 
 void kw_info_merge_set_section(struct kw_info_merge *merge, const char *section, const struct kw_str *lines) {
-    size_t header = find_section(merge, section, strlen(section));
+    size_t header = find_section(merge, kw_arg_of(section));
     if (header == merge->count) return;
     size_t end = section_end(merge, header);
     for (size_t i = header + 1; i < end; i++) line_free(&merge->lines[i]);
     memmove(&merge->lines[header + 1], &merge->lines[end], (merge->count - end) * sizeof(*merge->lines));
     merge->count -= end - header - 1;
     size_t at = header;
-    for (const char *text = lines->data; text && *text; text += strcspn(text, "\n"), text += *text == '\n') {
-        size_t len = strcspn(text, "\r\n"), name = strcspn(text, ":");
-        if (name < len) insert(merge, ++at, false, text, name, text + name + 1, len - name - 1);
+    for (struct kw_arg rest = {lines->data, lines->len}; rest.len;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n'), value = kw_arg_cut(&line, '\r');
+        size_t len = value.len;
+        struct kw_arg name = kw_arg_cut(&value, ':');
+        if (name.len < len) insert(merge, ++at, false, name, value);
     }
 }
 
@@ -500,10 +479,9 @@ static double field_value(const struct kw_info_merge *merge, const char *name) {
 }
 
 /* Formats a number of bytes as the servers do in *_human fields. */
-static void print_human(struct kw_str *out, double bytes) {
+static void print_human(struct kw_str *out, double value) {
     static const char units[] = "BKMGTP";
     size_t unit = 0;
-    double value = bytes;
     while (value >= 1024 && unit + 2 < sizeof(units)) {
         value /= 1024;
         unit++;

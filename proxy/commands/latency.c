@@ -25,17 +25,11 @@ static bool read_event(const redisReply *source, struct event *event) {
     const redisReply *at = kw_redis_at_of(source, 1, REDIS_REPLY_INTEGER);
     const redisReply *latest = kw_redis_at_of(source, 2, REDIS_REPLY_INTEGER);
     const redisReply *max = kw_redis_at_of(source, 3, REDIS_REPLY_INTEGER);
-    event->name = kw_redis_at_of(source, 0, REDIS_REPLY_STRING);
-    if (!event->name || !at || !latest || !max) return false;
-    event->time_s = at->integer;
-    event->latest = latest->integer;
-    event->max = max->integer;
-    event->extra = 0;
-    for (const redisReply *sum; event->extra < EXTRA_MAX; event->extra++) {
-        sum = kw_redis_at_of(source, 4 + event->extra, REDIS_REPLY_INTEGER);
-        if (!sum) break;
-        event->sums[event->extra] = sum->integer;
-    }
+    const redisReply *name = kw_redis_at_of(source, 0, REDIS_REPLY_STRING), *sum;
+    if (!name || !at || !latest || !max) return false;
+    *event = (struct event){.name = name, .time_s = at->integer, .latest = latest->integer, .max = max->integer};
+    while (event->extra < EXTRA_MAX && (sum = kw_redis_at_of(source, 4 + event->extra, REDIS_REPLY_INTEGER)))
+        event->sums[event->extra++] = sum->integer;
     return true;
 }
 
@@ -150,8 +144,7 @@ static void finish_graph(struct kw_gathered *all) {
 }
 
 void kw_cmd_latency_graph(struct kw_command_call *call) {
-    struct kw_broadcast_options options = {.tolerant = true};
-    kw_gather(call, finish_graph, &options);
+    kw_gather(call, finish_graph, &(struct kw_broadcast_options){.tolerant = true});
 }
 
 /* ---- LATENCY HISTOGRAM */

@@ -136,11 +136,11 @@ static void show_line(struct kw_session *session, const struct kw_str *line) {
     if (session->monitor || worker->monitor->lines.len >= BATCH_MAX) kw_monitor_flush(worker);
 }
 
-static void show_args(struct kw_session *session, const struct kw_arg *argv, size_t argc) {
-    const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    const struct kw_request_parse parse = {.argc = (uint32_t)argc, .argc_seen = (uint32_t)argc};
+/* Shows a command whose large arguments, if it has any, are missing. */
+static void show_command(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                         const struct kw_request_parse *parse) {
     struct kw_str line = {0};
-    if (cmd) kw_monitor_format_line(session, cmd, argv, &parse, NULL, &line);
+    kw_monitor_format_line(session, cmd, argv, parse, NULL, &line);
     show_line(session, &line);
     kw_str_deinit(&line);
 }
@@ -152,7 +152,9 @@ void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *fra
     for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
         struct kw_original_args original;
         kw_original_args_init(&original, session->worker->scripts.cache, session->pipeline.ns, argv, argc);
-        show_args(session, original.argv, original.argc);
+        const struct kw_command *cmd = kw_command_resolve(original.argv, original.argc);
+        const struct kw_request_parse parse = {.argc = (uint32_t)original.argc, .argc_seen = (uint32_t)original.argc};
+        if (cmd) show_command(session, cmd, original.argv, &parse);
         kw_original_args_deinit(&original);
     }
     kw_free(argv);
@@ -231,14 +233,11 @@ bool kw_monitor_run(struct kw_call *call) {
 
 void kw_monitor_show_streamed(struct kw_session *session, const struct kw_command *cmd,
                               const struct kw_request_parse *parse) {
-    struct kw_str line = {0};
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
     for (uint32_t i = 0; ns && i < parse->argc_seen; i++) {
         struct kw_arg *arg = &session->worker->argv[i];
         struct kw_arg name = arg->data ? kw_namespace_restore(ns, arg->data, arg->len, NULL) : *arg;
         if (name.data) *arg = name;
     }
-    kw_monitor_format_line(session, cmd, session->worker->argv, parse, NULL, &line);
-    show_line(session, &line);
-    kw_str_deinit(&line);
+    show_command(session, cmd, session->worker->argv, parse);
 }

@@ -77,8 +77,7 @@ static void start_query(struct kw_command_call *call, const struct query *initia
     struct query *q = kw_malloc(sizeof(*q));
     *q = *initial;
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    struct kw_visit visit = {collect_entries, finish, query_free, q};
-    kw_visit_start(call->session->worker, req, &visit);
+    kw_visit_start(call->session->worker, req, &(struct kw_visit){collect_entries, finish, query_free, q});
 }
 
 /* The optional count is argv[count_at]. */
@@ -88,11 +87,7 @@ static void start_get(struct kw_command_call *call, size_t count_at, bool named)
 }
 
 void kw_cmd_slowlog_get(struct kw_command_call *call) {
-    if (call->argc > 3) {
-        kw_command_too_many_args(call);
-        return;
-    }
-    start_get(call, 2, false);
+    if (!kw_command_too_many_args(call, 3)) start_get(call, 2, false);
 }
 
 void kw_cmd_keyway_slowlog_get(struct kw_command_call *call) {
@@ -156,17 +151,14 @@ static void merge_entries(struct kw_gathered *all) {
     kw_free(entries);
 }
 
-/* Returns true if the last argument is "slow". Sets `slowlog` to the call without it, as SLOWLOG expects. */
-static bool is_slow(const struct kw_command_call *call, struct kw_command_call *slowlog) {
-    *slowlog = *call;
-    slowlog->argc--;
+/* Returns true if the last argument is "slow". */
+static bool is_slow(const struct kw_command_call *call) {
     return kw_arg_is(&call->argv[call->argc - 1], "slow");
 }
 
 void kw_cmd_commandlog_get(struct kw_command_call *call) {
-    struct kw_command_call slowlog;
-    if (is_slow(call, &slowlog)) {
-        kw_cmd_slowlog_get(&slowlog);
+    if (is_slow(call)) {
+        start_get(call, 2, false);
         return;
     }
     long long *limit = kw_calloc(1, sizeof(*limit));
@@ -182,18 +174,16 @@ static void merge_lengths(struct kw_gathered *all) {
 }
 
 void kw_cmd_commandlog_len(struct kw_command_call *call) {
-    struct kw_command_call slowlog;
-    if (is_slow(call, &slowlog)) {
-        kw_cmd_slowlog_len(&slowlog);
+    if (is_slow(call)) {
+        kw_cmd_slowlog_len(call);
     } else {
         kw_gather(call, merge_lengths, NULL);
     }
 }
 
 void kw_cmd_commandlog_reset(struct kw_command_call *call) {
-    struct kw_command_call slowlog;
-    if (is_slow(call, &slowlog)) {
-        kw_cmd_slowlog_reset(&slowlog);
+    if (is_slow(call)) {
+        kw_cmd_slowlog_reset(call);
     } else {
         kw_gather(call, kw_gather_first_status, NULL);
     }

@@ -137,12 +137,10 @@ static bool close_clients(struct kw_worker *worker, bool timed_out) {
         session->all_replied = kw_session_output_bytes(session) == 0;
         kw_session_close(session);
     }
-    if (requests && worker->draining) {
-        kw_log(KW_LOG_WARNING, "Shutdown timed out with %u unanswered request%s from %u client%s.", requests,
-               requests == 1 ? "" : "s", clients, clients == 1 ? "" : "s");
-    } else if (requests) {
-        kw_log(KW_LOG_WARNING, "Drain timed out with %u unanswered request%s from %u client%s.", requests,
-               requests == 1 ? "" : "s", clients, clients == 1 ? "" : "s");
+    if (requests) {
+        kw_log(KW_LOG_WARNING, "%s timed out with %u unanswered request%s from %u client%s.",
+               worker->draining ? "Shutdown" : "Drain", requests, requests == 1 ? "" : "s", clients,
+               clients == 1 ? "" : "s");
     }
     if (worker->clients.dirty) kw_worker_wake(worker);
     return remain;

@@ -13,6 +13,7 @@
 #include "proxy/core/leader_client.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/meta/call.h"
 #include "proxy/meta/families.h"
 #include "proxy/request/async.h"
 
@@ -112,36 +113,29 @@ static const char *const events[KW_FAMILY_EVENTS] = {
 
 /* ---- reporting */
 
-static bool on_reported(void *ctx, const char *reply, size_t len) {
-    (void)ctx, (void)reply, (void)len;
-    return true;
+static void add_number(struct kw_args *args, unsigned long long number) {
+    char text[24];
+    snprintf(text, sizeof(text), "%llu", number);
+    kw_args_add_text(args, text);
 }
 
 static void send_report(struct kw_worker *worker, struct kw_meta_client *leader) {
     const struct kw_family_stats *uses = worker->keyspace.family_uses;
     const struct kw_families *families = kw_namespace_families();
-    size_t rows = uses && uses->count == kw_families_count(families) ? uses->count : 0, argc = 0;
-    struct kw_arg *argv = kw_calloc(5 + rows * KW_FAMILY_FIELDS, sizeof(*argv));
-    char(*numbers)[24] = kw_calloc(1 + rows * KW_FAMILY_EVENTS, sizeof(*numbers)), (*number)[24] = numbers;
-    snprintf(*number, sizeof(*number), "%u", worker->index);
-    argv[argc++] = kw_arg_of("KEYWAY");
-    argv[argc++] = kw_arg_of("FAMILY");
-    argv[argc++] = kw_arg_of("COUNTS");
-    argv[argc++] = kw_arg_of(worker->server->info.run_id);
-    argv[argc++] = kw_arg_of(*number++);
+    const struct kw_arg head[] = {{"KEYWAY", 6}, {"FAMILY", 6}, {"COUNTS", 6}, kw_arg_of(worker->server->info.run_id)};
+    size_t rows = uses && uses->count == kw_families_count(families) ? uses->count : 0;
+    struct kw_args args = {0};
+    kw_args_add(&args, head, KW_ARRAY_LEN(head));
+    add_number(&args, worker->index);
     for (size_t i = 0; i < rows; i++) {
-        argv[argc++] = kw_arg_of(kw_families_name(families, i));
+        kw_args_add_text(&args, kw_families_name(families, i));
         for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
-            snprintf(*number, sizeof(*number), "%llu", (unsigned long long)uses->rows[i].counts[event]);
-            argv[argc++] = kw_arg_of(*number++);
-            argv[argc++] = kw_arg_of(uses->rows[i].examples[event]);
+            add_number(&args, uses->rows[i].counts[event]);
+            kw_args_add_text(&args, uses->rows[i].examples[event]);
         }
     }
-    struct kw_leader_request request = {
-        .argv = argv, .argc = argc, .resp = 2, .timeout_ms = QUERY_TIMEOUT_MS, .fn = on_reported};
-    kw_leader_send(leader, &request);
-    kw_free(argv);
-    kw_free(numbers);
+    kw_leader_query(leader, args.argv, args.argc, QUERY_TIMEOUT_MS, NULL, NULL);
+    kw_args_deinit(&args);
 }
 
 void kw_family_stats_tick(struct kw_worker *worker) {
@@ -168,11 +162,6 @@ struct stats {
     int only;                           /* index of the requested family, or -1 for all */
 };
 
-static void stats_free(struct stats *stats) {
-    kw_free(stats->sum);
-    kw_free(stats);
-}
-
 static void print_use(struct kw_str *out, int resp, const char *name, const struct kw_family_counters *use) {
     size_t examples = 0;
     for (int event = 0; event < KW_FAMILY_EVENTS; event++) examples += use->examples[event][0] != '\0';
@@ -185,14 +174,6 @@ static void print_use(struct kw_str *out, int resp, const char *name, const stru
         kw_str_printf(&field, "%s_example", events[event]);
         kw_str_resp_named_text(out, field.data, use->examples[event]);
         kw_str_deinit(&field);
-    }
-}
-
-static void print(const struct stats *stats, int resp, struct kw_str *out) {
-    kw_str_resp_array(out, stats->only < 0 ? stats->sum->count : 1);
-    for (size_t i = 0; i < stats->sum->count; i++) {
-        if (stats->only < 0 || stats->only == (int)i)
-            print_use(out, resp, kw_families_name(stats->families, i), &stats->sum->rows[i]);
     }
 }
 
@@ -210,17 +191,26 @@ static void add_family(struct stats *stats, struct kw_resp_reader *reader) {
     if (family >= 0 && !reader->failed) kw_family_counters_add(&stats->sum->rows[family], &use);
 }
 
-static bool on_remote_stats(void *ctx, const char *reply, size_t len) {
-    struct stats *stats = ctx;
+/* Completes the request, and frees `stats`. */
+static void finish(struct stats *stats) {
     struct kw_str out = {0};
-    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
-    size_t count = kw_resp_take_array(&reader);
-    for (size_t i = 0; count % KW_FAMILY_FIELDS == 0 && i < count; i += KW_FAMILY_FIELDS) add_family(stats, &reader);
-    print(stats, kw_request_resp(stats->req), &out);
+    kw_str_resp_array(&out, stats->only < 0 ? stats->sum->count : 1);
+    for (size_t i = 0; i < stats->sum->count; i++) {
+        if (stats->only < 0 || stats->only == (int)i)
+            print_use(&out, kw_request_resp(stats->req), kw_families_name(stats->families, i), &stats->sum->rows[i]);
+    }
     kw_request_finish_async(stats->worker, stats->req, &out);
     kw_worker_wake(stats->worker); /* this may run from a timer, so do not wait for another event */
     kw_str_deinit(&out);
-    stats_free(stats);
+    kw_free(stats->sum);
+    kw_free(stats);
+}
+
+static bool on_remote_stats(void *ctx, const char *reply, size_t len) {
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    size_t count = kw_resp_take_array(&reader);
+    for (size_t i = 0; count % KW_FAMILY_FIELDS == 0 && i < count; i += KW_FAMILY_FIELDS) add_family(ctx, &reader);
+    finish(ctx);
     return true;
 }
 
@@ -231,26 +221,14 @@ static void collect_stats(struct kw_worker *worker, void *context) {
     for (size_t i = 0; i < uses->count; i++) kw_family_counters_add(&stats->sum->rows[i], &uses->rows[i]);
 }
 
-static void finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
-    struct stats *stats = context;
+static void on_collected(struct kw_worker *worker, void *stats) {
     struct kw_meta_client *leader = kw_worker_leader(worker);
-    if (!leader) {
-        print(stats, resp, out);
-        stats_free(stats);
-        return;
-    }
     const struct kw_arg argv[] = {{"KEYWAY", 6}, {"FAMILY", 6}, {"COUNTS", 6}, kw_arg_of(worker->server->info.run_id)};
-    struct kw_leader_request request = {.argv = argv,
-                                        .argc = KW_ARRAY_LEN(argv),
-                                        .resp = 2,
-                                        .timeout_ms = QUERY_TIMEOUT_MS,
-                                        .fn = on_remote_stats,
-                                        .ctx = stats};
-    kw_leader_send(leader, &request);
-}
-
-static void skip_free(void *context) {
-    (void)context; /* finish() has freed it, or on_remote_stats() will */
+    if (leader) {
+        kw_leader_query(leader, argv, KW_ARRAY_LEN(argv), QUERY_TIMEOUT_MS, on_remote_stats, stats);
+    } else {
+        finish(stats);
+    }
 }
 
 void kw_cmd_keyway_family_stats(struct kw_command_call *call) {
@@ -264,6 +242,5 @@ void kw_cmd_keyway_family_stats(struct kw_command_call *call) {
     struct stats *stats = kw_calloc(1, sizeof(*stats));
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
     *stats = (struct stats){home, req, families, kw_family_stats_new(kw_families_count(families)), only};
-    struct kw_visit round = {collect_stats, finish, skip_free, stats};
-    kw_visit_start(home, req, &round);
+    kw_server_walk(home->server, &home->mailbox, collect_stats, on_collected, stats);
 }

@@ -114,8 +114,8 @@ static bool has_resubscribed(const struct kw_worker *worker) {
            kw_clock_ms() - version->since_ms > RESUBSCRIBE_MS;
 }
 
-void kw_family_switch_apply(void *server, const struct kw_stored_families *stored, void (*done)(void *ctx, bool),
-                            void *ctx) {
+void kw_family_switch_apply(struct kw_server *server, const struct kw_stored_families *stored,
+                            void (*done)(void *ctx, bool), void *ctx) {
     switch_to(server, stored);
     kw_server_barrier(server, has_resubscribed, done, ctx);
 }

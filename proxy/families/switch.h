@@ -15,9 +15,9 @@ void kw_family_switch_init(struct kw_server *server, const char *lines);
 /* Call after the workers and the loop have stopped. */
 void kw_family_switch_deinit(struct kw_server *server);
 
-/* Implements the callback in struct kw_family_hooks. `server` is a struct kw_server. */
-void kw_family_switch_apply(void *server, const struct kw_stored_families *stored, void (*done)(void *ctx, bool),
-                            void *ctx);
+/* Implements the callback in struct kw_family_hooks. */
+void kw_family_switch_apply(struct kw_server *server, const struct kw_stored_families *stored,
+                            void (*done)(void *ctx, bool), void *ctx);
 
 /* Activates the current families on a worker. Call it on its thread, before it has clients. */
 void kw_family_switch_start(struct kw_worker *worker);

@@ -65,24 +65,17 @@ static void flush_free(void *context) {
     kw_free(flush);
 }
 
-static bool is_listed(const struct kw_args *list, const char *text) {
-    for (size_t i = 0; i < list->argc; i++) {
-        if (kw_arg_equals(list->argv[i], text)) return true;
-    }
-    return false;
-}
-
 /* ---- Sending */
 
 static bool is_surveyed(const struct kw_node *node, const void *context) {
     const struct flush *flush = context;
     const struct kw_node *owner = flush->slot < 0 ? NULL : kw_worker_owner(node->worker, (unsigned)flush->slot);
-    return (owner ? node == owner : node->serves_slots) || is_listed(&flush->targets, node->addr);
+    return (owner ? node == owner : node->serves_slots) || kw_args_contain(&flush->targets, kw_arg_of(node->addr));
 }
 
 static bool is_flushed(const struct kw_node *node, const void *context) {
     const struct flush *flush = context;
-    return flush->command.len ? is_listed(&flush->nodes, node->addr)
+    return flush->command.len ? kw_args_contain(&flush->nodes, kw_arg_of(node->addr))
                               : kw_arg_equals(flush->nodes.argv[flush->next_node], node->addr);
 }
 
@@ -151,7 +144,7 @@ static bool read_survey(struct kw_worker *worker, const struct kw_group *group, 
     for (size_t i = 0; i < target_ids.argc; i++) {
         int index = kw_topology_find_id(worker->topology, target_ids.argv[i].data);
         if (index >= 0) kw_args_add_text(&flush->targets, worker->topology->nodes[index].addr);
-        is_complete = is_complete && is_listed(&ids, target_ids.argv[i].data);
+        is_complete = is_complete && kw_args_contain(&ids, target_ids.argv[i]);
     }
     kw_args_deinit(&ids);
     kw_args_deinit(&target_ids);

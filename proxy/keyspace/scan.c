@@ -226,7 +226,7 @@ static void send_scan(struct kw_worker *worker, struct kw_request *parent) {
     }
     struct kw_str frame = {0};
     kw_resp_command_start(&frame, scan->option_argc + 2, "SCAN %llu", (unsigned long long)scan->cursor.node);
-    kw_str_append(&frame, scan->options.data ? scan->options.data : "", scan->options.len);
+    kw_str_append(&frame, scan->options.data, scan->options.len);
     kw_str_resp_text(&frame, "COUNT");
     kw_str_resp_count(&frame, (unsigned long long)(scan->count - (long long)scan->found));
     scan->step_count++;

@@ -15,6 +15,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/meta/call.h"
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/private_link.h"
@@ -131,20 +132,13 @@ static void query_holders(struct kw_worker *worker, struct kw_request *req) {
     struct kw_meta_client *leader = kw_worker_leader(worker);
     struct kw_arg argv[4] = {{"KEYWAY", 6}, {"HOLDERS", 7}};
     (void)kw_fence_read(req, &argv[2], &argv[3]);
-    struct kw_leader_request query = {
-        .argv = argv,
-        .argc = KW_ARRAY_LEN(argv),
-        .resp = 2,
-        .timeout_ms = (unsigned)(kw_request_timeout_us(worker) / 1000),
-        .fn = on_holders,
-        .ctx = req,
-    };
+    unsigned timeout_ms = (unsigned)(kw_request_timeout_us(worker) / 1000);
     /* The client gets this reply if the query fails or the request times out. */
     kw_request_reply_error(worker, req,
                            "NOQUORUM The metadata service did not verify the fencing token in time. The command did "
                            "not run. Try again.");
     if (leader) {
-        req->fence_query = kw_leader_send(leader, &query);
+        req->fence_query = kw_leader_query(leader, argv, KW_ARRAY_LEN(argv), timeout_ms, on_holders, req);
     } else {
         kw_request_complete_active(worker, req);
     }

@@ -23,6 +23,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/prefix_emulation.h"
+#include "proxy/meta/call.h"
 #include "proxy/request/async.h"
 #include "proxy/session/call.h"
 
@@ -35,23 +36,16 @@ struct kw_lock_call {
     struct kw_meta_call *call;  /* borrowed; valid until the reply arrives */
     char *user;                 /* owned; the ACL user for the session check, or NULL to skip it */
     bool grants, releases;
-    bool emulated;                  /* a lock library's command; see locks/prefix_emulation.h */
-    struct kw_lock_args *keepalive; /* owned; the command to send in a lock session, or NULL */
-    bool retried;                   /* the lock session was lost, and this is the only retry */
-    struct {                        /* of LOCK ACQUIRE ... WAIT, for kw_lock_rewind() */
-        struct kw_args command;     /* owned; empty for other commands */
+    bool emulated;              /* a lock library's command; see locks/prefix_emulation.h */
+    struct kw_args keepalive;   /* owned; the ACQUIRE to send in a lock session, without PX and KEEPALIVE; or empty */
+    unsigned long long ttl_ms;  /* of that session */
+    bool retried;               /* the lock session was lost, and this is the only retry */
+    struct {                    /* of LOCK ACQUIRE ... WAIT, for kw_lock_rewind() */
+        struct kw_args command; /* owned; empty for other commands */
         uint64_t until_ms;
         struct kw_meta_call *cancel; /* borrowed; the LOCK CANCEL in flight, or NULL */
         bool canceled;               /* LOCK CANCEL has been sent, so a nil reply is not a timeout */
     } wait;
-};
-
-/* A copy of the ACQUIRE arguments without PX and KEEPALIVE, with spare capacity for SESSION and its ID. */
-struct kw_lock_args {
-    struct kw_str bytes; /* owned */
-    unsigned long long ttl_ms;
-    size_t argc;
-    struct kw_arg argv[];
 };
 
 /* A lock session that is renewed for as long as the client is connected. */
@@ -67,8 +61,7 @@ struct kw_lock_lease {
 static void lock_free(struct kw_lock_call *lock) {
     if (lock->wait.cancel) kw_leader_cancel(lock->session->worker->leader, lock->wait.cancel);
     kw_args_deinit(&lock->wait.command);
-    if (lock->keepalive) kw_str_deinit(&lock->keepalive->bytes);
-    kw_free(lock->keepalive);
+    kw_args_deinit(&lock->keepalive);
     kw_free(lock->user);
     kw_free(lock);
 }
@@ -85,16 +78,18 @@ static size_t find_option(const struct kw_arg *argv, size_t argc, const char *op
     return 0;
 }
 
-typedef bool reply_fn(void *ctx, const char *reply, size_t len);
+static unsigned timeout_ms(const struct kw_worker *worker) {
+    return (unsigned)(kw_server_limits(worker->server)->request_timeout_us / 1000);
+}
 
-static void send_request(struct kw_lock_call *lock, const struct kw_arg *argv, size_t argc, reply_fn *fn) {
+static void send_request(struct kw_lock_call *lock, const struct kw_arg *argv, size_t argc, kw_leader_reply_fn *fn) {
     struct kw_worker *worker = lock->session->worker;
     struct kw_leader_request request = {
         .argv = argv,
         .argc = argc,
         .user = lock->user,
         .resp = kw_request_resp(lock->req),
-        .timeout_ms = (unsigned)(kw_server_limits(worker->server)->request_timeout_us / 1000),
+        .timeout_ms = timeout_ms(worker),
         .grants = lock->grants,
         .any_reply = lock->emulated,
         .wait_at = lock->grants && !lock->emulated ? find_option(argv, argc, "wait") : 0,
@@ -152,7 +147,7 @@ static bool on_reply(void *ctx, const char *reply, size_t len) {
     struct kw_str text = {.data = (char *)reply, .len = len};
     bool disconnected = is_disconnected(lock);
     unsigned *held = &lock->session->cold->keepalive_locks;
-    if (lock->keepalive && reply[0] == ':') ++*held;
+    if (lock->keepalive.argc && reply[0] == ':') ++*held;
     if (lock->releases && reply[0] != '-' && *held > 0) --*held;
     if (lock->wait.canceled && !disconnected && (reply[0] == '_' || reply[0] == '$') && remaining_wait_ms(lock) > 0) {
         rewind_wait(lock);
@@ -204,15 +199,8 @@ static void cancel_wait(struct kw_lock_call *lock) {
     kw_args_add_text(&cancel, "LOCK");
     kw_args_add_text(&cancel, "CANCEL");
     kw_args_add(&cancel, argv + 2, owner_at); /* the names, OWNER and its value */
-    struct kw_leader_request request = {
-        .argv = cancel.argv,
-        .argc = cancel.argc,
-        .resp = 2,
-        .timeout_ms = (unsigned)(kw_server_limits(worker->server)->request_timeout_us / 1000),
-        .fn = on_wait_canceled,
-        .ctx = lock,
-    };
-    lock->wait.cancel = kw_leader_send(worker->leader, &request);
+    lock->wait.cancel =
+        kw_leader_query(worker->leader, cancel.argv, cancel.argc, timeout_ms(worker), on_wait_canceled, lock);
     lock->wait.canceled = true;
     kw_args_deinit(&cancel);
 }
@@ -311,20 +299,22 @@ void kw_lock_restore_session(struct kw_session *session, const struct kw_lock_se
     renew(add_lease(session, lock_session), kw_worker_now_us(session->worker) / 1000);
 }
 
-static reply_fn on_opened, on_keepalive_reply;
+static kw_leader_reply_fn on_opened, on_keepalive_reply;
 
 /* Sends the command in the connection's lock session, and opens one first if necessary. */
 static void send_keepalive(struct kw_lock_call *lock) {
-    struct kw_lock_args *keepalive = lock->keepalive;
-    struct kw_lock_lease *lease = *find_lease(lock->session, keepalive->ttl_ms, lock->user);
+    struct kw_lock_lease *lease = *find_lease(lock->session, lock->ttl_ms, lock->user);
     char number[24];
-    int len = snprintf(number, sizeof(number), "%llu", lease ? lease->id : keepalive->ttl_ms);
-    const struct kw_arg open[] = {{"SESSION", 7}, {"OPEN", 4}, {"PX", 2}, {number, (size_t)len}};
+    snprintf(number, sizeof(number), "%llu", lease ? lease->id : lock->ttl_ms);
+    const struct kw_arg open[] = {{"SESSION", 7}, {"OPEN", 4}, {"PX", 2}, kw_arg_of(number)};
     lock->grants = lease != NULL;
     if (lease) {
-        keepalive->argv[keepalive->argc] = open[0];
-        keepalive->argv[keepalive->argc + 1] = open[3];
-        send_request(lock, keepalive->argv, keepalive->argc + 2, on_keepalive_reply);
+        struct kw_args acquire = {0};
+        kw_args_add(&acquire, lock->keepalive.argv, lock->keepalive.argc);
+        kw_args_add_text(&acquire, "SESSION");
+        kw_args_add_text(&acquire, number);
+        send_request(lock, acquire.argv, acquire.argc, on_keepalive_reply);
+        kw_args_deinit(&acquire);
     } else {
         send_request(lock, open, KW_ARRAY_LEN(open), on_opened);
     }
@@ -333,7 +323,7 @@ static void send_keepalive(struct kw_lock_call *lock) {
 static bool on_opened(void *ctx, const char *reply, size_t len) {
     struct kw_lock_call *lock = ctx;
     if (reply[0] != ':') return on_reply(lock, reply, len);
-    struct kw_lock_session opened = {kw_digits(reply + 1, reply + len), lock->keepalive->ttl_ms, lock->user};
+    struct kw_lock_session opened = {kw_digits(reply + 1, reply + len), lock->ttl_ms, lock->user};
     struct kw_lock_lease *lease = add_lease(lock->session, &opened);
     lease->due_ms = kw_worker_now_us(lock->session->worker) / 1000 + lease->ttl_ms / RENEWALS;
     send_keepalive(lock);
@@ -343,32 +333,29 @@ static bool on_opened(void *ctx, const char *reply, size_t len) {
 static bool on_keepalive_reply(void *ctx, const char *reply, size_t len) {
     struct kw_lock_call *lock = ctx;
     if (lock->retried || !kw_resp_is_error(reply, len, "NOSESSION")) return on_reply(lock, reply, len);
-    struct kw_lock_lease **lease = find_lease(lock->session, lock->keepalive->ttl_ms, lock->user);
+    struct kw_lock_lease **lease = find_lease(lock->session, lock->ttl_ms, lock->user);
     if (*lease) drop_lease(lease);
     lock->retried = true;
     send_keepalive(lock);
     return true;
 }
 
-/* Copies the arguments of a KEEPALIVE command. Returns NULL and writes an error if they are invalid. */
-static struct kw_lock_args *copy_keepalive_args(const struct kw_command_call *call, size_t keepalive_at) {
+/* Copies the arguments of a KEEPALIVE command, and returns its PX. Returns 0 and writes an error if they are invalid.
+ */
+static long long copy_keepalive_args(const struct kw_command_call *call, size_t keepalive_at, struct kw_args *args) {
     size_t px = find_option(call->argv, call->argc, "px");
     long long ttl_ms = 0;
     if (!kw_arg_is(&call->argv[keepalive_at], "connection") || !px || !kw_arg_int(&call->argv[px], &ttl_ms) ||
         ttl_ms <= 0 || find_option(call->argv, call->argc, "session")) {
         kw_str_resp_error(call->out,
                           "ERR syntax error: KEEPALIVE CONNECTION requires PX and cannot be combined with SESSION");
-        return NULL;
+        return 0;
     }
-    struct kw_lock_args *args = kw_calloc(1, sizeof(*args) + (call->argc + 2) * sizeof(args->argv[0]));
-    args->ttl_ms = (unsigned long long)ttl_ms;
-    for (size_t i = 0; i < call->argc; i++) kw_str_append(&args->bytes, call->argv[i].data, call->argv[i].len);
-    const char *at = args->bytes.data;
-    for (size_t i = 0; i < call->argc; at += call->argv[i++].len) {
+    for (size_t i = 0; i < call->argc; i++) {
         bool skip = i == keepalive_at || i + 1 == keepalive_at || i == px || i + 1 == px;
-        if (!skip) args->argv[args->argc++] = (struct kw_arg){at, call->argv[i].len};
+        if (!skip) kw_args_add(args, &call->argv[i], 1);
     }
-    return args;
+    return ttl_ms;
 }
 
 /* ---- commands ---- */
@@ -417,21 +404,23 @@ static bool may_use_session(const struct kw_command_call *call) {
 void kw_cmd_lock(struct kw_command_call *call) {
     bool grants = kw_arg_is(&call->argv[0], "lock") && kw_arg_is(&call->argv[1], "acquire");
     size_t keepalive_at = grants ? find_option(call->argv, call->argc, "keepalive") : 0;
-    struct kw_lock_args *keepalive = NULL;
+    struct kw_args keepalive = {0};
+    long long ttl_ms = 0;
     /* After a stall, this could take over the wait of the retry that the client has since sent elsewhere. */
     if (grants && kw_session_is_disconnected(call->session)) {
         kw_str_resp_error(call->out, "ERR the client closed its side of the connection, so the lock was not requested. "
                                      "Keep the connection open until the reply arrives");
         return;
     }
-    if (!has_service(call) || (keepalive_at && !(keepalive = copy_keepalive_args(call, keepalive_at)))) return;
+    if (!has_service(call) || (keepalive_at && !(ttl_ms = copy_keepalive_args(call, keepalive_at, &keepalive)))) return;
     struct kw_lock_call *lock = begin_call(call, grants);
     const struct kw_user *user = call->session->user;
-    if ((keepalive || may_use_session(call)) && !kw_user_administers_locks(user)) lock->user = kw_strdup(user->name);
+    if ((keepalive_at || may_use_session(call)) && !kw_user_administers_locks(user)) lock->user = kw_strdup(user->name);
     lock->keepalive = keepalive;
+    lock->ttl_ms = (unsigned long long)ttl_ms;
     lock->releases = kw_arg_is(&call->argv[0], "lock") && kw_arg_is(&call->argv[1], "release");
     if (grants) remember_wait(lock, call);
-    if (keepalive)
+    if (keepalive_at)
         send_keepalive(lock);
     else
         send_request(lock, call->argv, call->argc, on_reply);

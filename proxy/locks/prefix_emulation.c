@@ -20,21 +20,17 @@
 
 enum { HEAD_MAX = 5 /* KEYWAY RECIPE, USER and its name, and the database */ };
 
-static bool has_lock_prefix(const struct kw_session *session, const struct kw_arg *key) {
-    const char *prefix = session->worker->server->lock_prefix;
-    struct kw_arg prefixes = {prefix, strlen(prefix)};
-    return key->data && kw_emulation_name_matches(&prefixes, key);
-}
-
 /* Returns the index of the first key under the prefix, or -1. */
 static int find_lock_key(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                          size_t argc) {
     struct kw_key_positions keys;
+    struct kw_arg prefixes = kw_arg_of(session->worker->server->lock_prefix);
     int found = -1;
     kw_key_positions_init(&keys);
     int count = kw_command_keys(cmd, argv, argc, &keys);
     for (int i = 0; i < count && found < 0; i++) {
-        if (has_lock_prefix(session, &argv[keys.pos[i]])) found = i;
+        const struct kw_arg *key = &argv[keys.pos[i]];
+        if (key->data && kw_emulation_name_matches(&prefixes, key)) found = i;
     }
     kw_key_positions_deinit(&keys);
     return found;

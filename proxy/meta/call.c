@@ -19,12 +19,9 @@ enum { EXTRA_ARGS = 3 }; /* ID, its value, and CHECKED */
 struct meta_call {
     struct kw_job job;
     bool changes;
-    kw_keyway_reply_fn *on_reply; /* NULL sends the reply to the client */
-    void *ctx;
 };
 
 static void put_error(struct kw_str *out, int err, bool changes) {
-    kw_str_clear(out);
     switch (err) {
     case KW_EUNREACHABLE:
         kw_str_resp_error(out, "ERR No metadata node is reachable. The command did not run. See INFO metadata.");
@@ -63,7 +60,7 @@ static void send_call(struct kw_worker *worker, void *ctx) {
     struct meta_call *meta_call = ctx;
     const struct kw_job *job = &meta_call->job;
     struct kw_meta_client_request request = {
-        .resp = meta_call->on_reply ? 2 : job->resp, .idempotent = true, .fn = on_meta_reply, .ctx = meta_call};
+        .resp = job->finish ? 2 : job->resp, .idempotent = true, .fn = on_meta_reply, .ctx = meta_call};
     kw_resp_command_argv(&request.command, job->argv, job->argc);
     int err = kw_meta_client_send(kw_meta_sync_client(job->home->server->meta_sync), &request);
     if (err) on_meta_reply(meta_call, err, NULL, 0);
@@ -95,15 +92,17 @@ void kw_keyway_forward(struct kw_command_call *call, bool changes, bool checked)
     submit(meta_call, call->session->worker, req, call->argv, call->argc, checked);
 }
 
-static void pass_reply(struct kw_job *job) {
-    struct meta_call *meta_call = KW_CONTAINER_OF(job, struct meta_call, job);
-    meta_call->on_reply(job->home, job->req, &job->out, meta_call->ctx);
+void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
+                     void (*finish)(struct kw_job *job)) {
+    KW_ASSERT(finish);
+    struct meta_call *meta_call = kw_malloc(sizeof(*meta_call));
+    *meta_call = (struct meta_call){{.finish = finish}, .changes = true};
+    submit(meta_call, worker, req, argv, argc, false);
 }
 
-void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
-                     kw_keyway_reply_fn *on_reply, void *ctx) {
-    KW_ASSERT(on_reply);
-    struct meta_call *meta_call = kw_malloc(sizeof(*meta_call));
-    *meta_call = (struct meta_call){{.finish = pass_reply}, true, on_reply, ctx};
-    submit(meta_call, worker, req, argv, argc, false);
+struct kw_meta_call *kw_leader_query(struct kw_meta_client *leader, const struct kw_arg *argv, size_t argc,
+                                     unsigned timeout_ms, kw_leader_reply_fn *fn, void *ctx) {
+    struct kw_leader_request request = {
+        .argv = argv, .argc = argc, .resp = 2, .timeout_ms = timeout_ms, .fn = fn, .ctx = ctx};
+    return kw_leader_send(leader, &request);
 }

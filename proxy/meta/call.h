@@ -2,6 +2,7 @@
 #ifndef KW_PROXY_META_CALL_H
 #define KW_PROXY_META_CALL_H
 
+#include "proxy/request/async.h"
 #include "proxy/session/call.h"
 
 /*
@@ -10,16 +11,18 @@
  */
 void kw_keyway_forward(struct kw_command_call *call, bool changes, bool checked);
 
-/* Receives the RESP2 reply or error, borrowed for the call. It must complete the asynchronous request. */
-typedef void kw_keyway_reply_fn(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply,
-                                void *ctx);
-
 /*
  * Sends the write `argv` (copied, starting with KEYWAY) with a request ID. A metadata service must be configured.
- * Makes `req` asynchronous. `on_reply` runs once, later, on the same worker.
+ * Makes `req` asynchronous. `finish` runs once, later, on the same worker, with the RESP2 reply or error in job->out.
+ * It must complete the request.
  */
 void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
-                     kw_keyway_reply_fn *on_reply, void *ctx);
+                     void (*finish)(struct kw_job *job));
+
+/* Does kw_leader_send() for a command that has a RESP2 reply and needs no other option. */
+typedef bool kw_leader_reply_fn(void *ctx, const char *reply, size_t len);
+struct kw_meta_call *kw_leader_query(struct kw_meta_client *leader, const struct kw_arg *argv, size_t argc,
+                                     unsigned timeout_ms, kw_leader_reply_fn *fn, void *ctx);
 
 /* ---- other_proxies.c: commands that cover the clients of all proxies. Without a metadata service, they cover only
  * this one.

@@ -13,8 +13,8 @@
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
-#include "cluster/redis_reply.h"
 #include "meta/locks/prefix/state/emulation.h"
 
 /* Settings that must match the cluster's, because they determine the names of keys or channels on the nodes. */
@@ -27,6 +27,12 @@ static const struct compared_setting {
                 {"channels-spread", "no", "pub/sub", "pubsub", true}};
 
 enum { ERROR_SHOWN_BYTES = 160, REPORT_BYTES_MAX = 3000 };
+
+/* One row of a reply to KEYWAY SCAN. */
+struct stored_setting {
+    char *name, *value; /* owned */
+    unsigned long long version;
+};
 
 struct setting {
     LIST_ENTRY(setting) entry;
@@ -95,13 +101,13 @@ static bool is_same(const char *a, const char *b) {
     return kw_namespace_parse_spread(a, &a_mask) && kw_namespace_parse_spread(b, &b_mask) && a_mask == b_mask;
 }
 
-static void check_setting(struct kw_overrides *overrides, const redisReply *items,
+static void check_setting(struct kw_overrides *overrides, const struct stored_setting *rows,
                           const struct compared_setting *setting) {
     const char *name = setting->name, *value = setting->fallback;
-    for (size_t i = 0; i < items->elements; i += 3) {
-        if (strcmp(items->element[i]->str, name) != 0) continue;
+    for (const struct stored_setting *row = rows; row->name; row++) {
+        if (strcmp(row->name, name) != 0) continue;
         if (setting->is_applied) return;
-        value = items->element[i + 1]->str;
+        value = row->value;
     }
     char *local = current_value(overrides, name);
     if (local && !is_same(local, value)) {
@@ -118,9 +124,9 @@ static void check_setting(struct kw_overrides *overrides, const redisReply *item
  * Checks the database settings once, on the first read. Proxies never store them, because a misconfigured new proxy
  * could then make all the others exit.
  */
-static void check_databases(struct kw_overrides *overrides, const redisReply *items) {
+static void check_databases(struct kw_overrides *overrides, const struct stored_setting *rows) {
     for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !overrides->databases_checked; i++) {
-        check_setting(overrides, items, &compared[i]);
+        check_setting(overrides, rows, &compared[i]);
     }
     overrides->databases_checked = true;
 }
@@ -198,47 +204,38 @@ static void append_result(struct kw_str *report, const char *name, unsigned long
     }
 }
 
-static bool is_scan(const redisReply *reply) {
-    const redisReply *items = kw_redis_at_of(reply, 1, REDIS_REPLY_ARRAY);
-    if (!items || kw_redis_len(reply) != 2 || items->elements % 3) return false;
-    for (size_t i = 0; i < items->elements; i++) {
-        if (items->element[i]->type != (i % 3 == 2 ? REDIS_REPLY_INTEGER : REDIS_REPLY_STRING)) return false;
-    }
-    return true;
-}
-
-static void apply_all(struct kw_overrides *overrides, const redisReply *items, struct kw_str *report) {
+static void apply_all(struct kw_overrides *overrides, const struct stored_setting *rows, struct kw_str *report) {
     for (struct setting *item = LIST_FIRST(&overrides->settings); item; item = LIST_NEXT(item, entry))
         item->seen = false;
     overrides->prefix_seen = false;
-    check_databases(overrides, items);
-    for (size_t i = 0; i < items->elements; i += 3) {
-        const char *name = items->element[i]->str, *value = items->element[i + 1]->str;
-        unsigned long long version = (unsigned long long)items->element[i + 2]->integer;
+    check_databases(overrides, rows);
+    for (const struct stored_setting *row = rows; row->name; row++) {
         struct kw_config_error err = {""};
-        if (strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0) check_lock_prefix(overrides, value);
-        int rc = is_only_compared(name) ? 0 : apply_setting(overrides, name, value, version, &err);
-        append_result(report, name, version, rc ? err.text : NULL);
+        if (strcmp(row->name, KW_EMULATION_PREFIX_SETTING) == 0) check_lock_prefix(overrides, row->value);
+        int rc = is_only_compared(row->name) ? 0 : apply_setting(overrides, row->name, row->value, row->version, &err);
+        append_result(report, row->name, row->version, rc ? err.text : NULL);
     }
     restore_removed(overrides);
 }
 
-/* Parses a RESP2 reply to KEYWAY SCAN (cursor; key, value, version ...). The caller frees it. NULL if malformed. */
-static redisReply *parse_scan(const char *reply, size_t len) {
-    redisReader *reader = redisReaderCreate();
-    void *parsed = NULL;
-    if (!reader) return NULL;
-    if (redisReaderFeed(reader, reply, len) == REDIS_OK) (void)redisReaderGetReply(reader, &parsed);
-    redisReaderFree(reader);
-    if (is_scan(parsed)) return parsed;
-    if (parsed) freeReplyObject(parsed);
-    return NULL;
-}
-
+/* The reply is a cursor and a flat list of names, values and versions. */
 int kw_overrides_apply(struct kw_overrides *overrides, const char *reply, size_t len, struct kw_str *report) {
-    redisReply *page = parse_scan(reply, len);
-    if (!page) return KW_EPROTOCOL;
-    apply_all(overrides, page->element[1], report);
-    freeReplyObject(page);
-    return 0;
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    if (kw_resp_take_array(&reader) != 2) return KW_EPROTOCOL;
+    (void)kw_resp_take_raw(&reader);
+    size_t fields = kw_resp_take_array(&reader);
+    struct stored_setting *rows = kw_calloc(fields / 3 + 1, sizeof(*rows)); /* the last one has no name */
+    for (size_t i = 0; i < fields / 3; i++) {
+        struct kw_arg name = kw_resp_take_string(&reader), value = kw_resp_take_string(&reader);
+        rows[i] = (struct stored_setting){kw_strndup(name.data, name.len), kw_strndup(value.data, value.len),
+                                          (unsigned long long)kw_resp_take_integer(&reader)};
+    }
+    bool is_valid = !reader.failed && fields % 3 == 0;
+    if (is_valid) apply_all(overrides, rows, report);
+    for (struct stored_setting *row = rows; row->name; row++) {
+        kw_free(row->name);
+        kw_free(row->value);
+    }
+    kw_free(rows);
+    return is_valid ? 0 : KW_EPROTOCOL;
 }

@@ -22,9 +22,8 @@ enum {
 };
 
 struct kw_family_sync {
-    struct kw_meta_client *client; /* borrowed, like the next two */
+    struct kw_meta_client *client; /* borrowed, like the next one */
     struct kw_server *server;
-    const char *id;
     struct kw_family_hooks hooks;
     uv_timer_t timer;
     uint64_t version, applying; /* of the families that all workers use, and that they are switching to */
@@ -51,8 +50,8 @@ static void on_reported(void *ctx, int err, const char *reply, size_t len KW_UNU
 
 static void report(struct kw_family_sync *sync) {
     sync->reported_ms = kw_clock_ms();
-    sync->is_reporting = kw_meta_client_command(sync->client, on_reported, sync, "KEYWAY PROXY ALIVE %s %llu", sync->id,
-                                                (unsigned long long)sync->version) == 0;
+    sync->is_reporting = kw_meta_client_command(sync->client, on_reported, sync, "KEYWAY PROXY ALIVE %s %llu",
+                                                sync->server->info.run_id, (unsigned long long)sync->version) == 0;
 }
 
 /* ---- Startup */
@@ -60,7 +59,7 @@ static void report(struct kw_family_sync *sync) {
 static void admit_clients(struct kw_family_sync *sync) {
     if (sync->is_open) return;
     sync->is_open = true;
-    sync->hooks.on_ready(sync->hooks.ready_ctx);
+    sync->hooks.on_ready(sync->hooks.ctx);
 }
 
 void kw_families_unreachable(struct kw_family_sync *sync) {
@@ -86,7 +85,7 @@ static void exit_on_mismatch(struct kw_family_sync *sync, const char *reason) {
            reason);
     sync->is_stopped = true;
     uv_timer_start(&sync->timer, on_exit_timer, EXIT_TIMEOUT_MS, 0);
-    kw_meta_client_command(sync->client, on_removed, NULL, "KEYWAY PROXY REMOVE %s", sync->id);
+    kw_meta_client_command(sync->client, on_removed, NULL, "KEYWAY PROXY REMOVE %s", sync->server->info.run_id);
 }
 
 /* Seeds a service that has no families with those of the first proxy. The next tick reads the outcome. */
@@ -155,14 +154,15 @@ static void on_state(void *ctx, int err, const char *reply, size_t len) {
         sync->is_config_checked = sync->is_busy = true;
         sync->applying = stored.version;
         sync->references++;
-        sync->hooks.apply(sync->hooks.ctx, &stored, on_applied, sync);
+        sync->hooks.apply(sync->server, &stored, on_applied, sync);
     }
 }
 
 void kw_families_refresh(struct kw_family_sync *sync) {
     sync->must_read = true;
     if (sync->is_busy || sync->is_stopped) return;
-    sync->is_busy = kw_meta_client_command(sync->client, on_state, sync, "KEYWAY FAMILY STATE %s", sync->id) == 0;
+    sync->is_busy =
+        kw_meta_client_command(sync->client, on_state, sync, "KEYWAY FAMILY STATE %s", sync->server->info.run_id) == 0;
     sync->must_read = !sync->is_busy;
 }
 
@@ -179,9 +179,9 @@ bool kw_families_are_loaded(const struct kw_family_sync *sync) {
 /* ---- Lifecycle */
 
 struct kw_family_sync *kw_family_sync_new(uv_loop_t *loop, struct kw_meta_client *client, struct kw_server *server,
-                                          const char *id, const struct kw_family_hooks *hooks) {
+                                          const struct kw_family_hooks *hooks) {
     struct kw_family_sync *sync = kw_malloc(sizeof(*sync));
-    *sync = (struct kw_family_sync){.client = client, .server = server, .id = id, .hooks = *hooks, .references = 1};
+    *sync = (struct kw_family_sync){.client = client, .server = server, .hooks = *hooks, .references = 1};
     uv_timer_init(loop, &sync->timer);
     sync->timer.data = sync;
     uv_timer_start(&sync->timer, on_tick, TICK_MS, TICK_MS);

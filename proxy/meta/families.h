@@ -27,17 +27,18 @@ struct kw_stored_families {
 /* Callbacks that apply the families to this process. See proxy/families/switch.h. */
 struct kw_family_hooks {
     /* Calls `done` once all workers use the families, or later ones. Never calls it inline. */
-    void (*apply)(void *ctx, const struct kw_stored_families *stored, void (*done)(void *ctx, bool), void *done_ctx);
+    void (*apply)(struct kw_server *server, const struct kw_stored_families *stored, void (*done)(void *ctx, bool),
+                  void *ctx);
     /* Called once, when the families are loaded or the service is unreachable, so that clients can be admitted. */
-    void (*on_ready)(void *ready_ctx);
-    void *ctx, *ready_ctx;
+    void (*on_ready)(void *ctx);
+    void *ctx;
 };
 
 struct kw_family_sync;
 
-/* `client`, `server` and `id` (this process's ID) are borrowed and must outlive the result. */
+/* `client` and `server` are borrowed and must outlive the result. */
 struct kw_family_sync *kw_family_sync_new(uv_loop_t *loop, struct kw_meta_client *client, struct kw_server *server,
-                                          const char *id, const struct kw_family_hooks *hooks);
+                                          const struct kw_family_hooks *hooks);
 /* Rereads the families. Call when the service pushes an update or becomes reachable. */
 void kw_families_refresh(struct kw_family_sync *sync);
 /* Returns true once all workers have received the families from the service. */

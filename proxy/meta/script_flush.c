@@ -16,7 +16,6 @@ enum { POLL_MS = 1 };
 struct kw_flush {
     struct kw_server *server;
     struct kw_meta_client *client;
-    const char *id;
     uint64_t version;        /* of the last flush; 0 if unknown */
     bool has_version;        /* the service has pushed a version at least once */
     bool polling;            /* a poll of the workers is in progress */
@@ -39,7 +38,7 @@ static void on_poll_done(void *ctx, bool drained) {
         poll_workers(flush);
     } else if (drained) {
         /* Without this acknowledgment, the leader continues after a second. */
-        kw_meta_client_command(flush->client, NULL, NULL, "KEYWAY PROXY FLUSHED %s %llu", flush->id,
+        kw_meta_client_command(flush->client, NULL, NULL, "KEYWAY PROXY FLUSHED %s %llu", flush->server->info.run_id,
                                (unsigned long long)flush->version);
     } else {
         uv_timer_start(&flush->poll_timer, on_poll_timer, POLL_MS, 0);
@@ -66,12 +65,10 @@ void kw_flush_apply(struct kw_flush *flush, uint64_t version) {
     poll_workers(flush);
 }
 
-struct kw_flush *kw_flush_new(uv_loop_t *loop, struct kw_server *server, struct kw_meta_client *client,
-                              const char *id) {
+struct kw_flush *kw_flush_new(uv_loop_t *loop, struct kw_server *server, struct kw_meta_client *client) {
     struct kw_flush *flush = kw_calloc(1, sizeof(*flush));
     flush->server = server;
     flush->client = client;
-    flush->id = id;
     uv_timer_init(loop, &flush->poll_timer);
     flush->poll_timer.data = flush;
     return flush;

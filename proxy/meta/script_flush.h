@@ -12,8 +12,8 @@ struct kw_flush;
 struct kw_meta_client;
 struct kw_server;
 
-/* All arguments are borrowed and must outlive the result. `id` is this process's ID. */
-struct kw_flush *kw_flush_new(uv_loop_t *loop, struct kw_server *server, struct kw_meta_client *client, const char *id);
+/* All arguments are borrowed and must outlive the result. */
+struct kw_flush *kw_flush_new(uv_loop_t *loop, struct kw_server *server, struct kw_meta_client *client);
 /* Handles a flush version that the service pushed, which may already be known. */
 void kw_flush_apply(struct kw_flush *flush, uint64_t version);
 /* Call after the workers have stopped. The loop frees the memory. */

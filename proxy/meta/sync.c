@@ -2,7 +2,7 @@
  * Handles the metadata service's pushes: slot maps, fences, migrations, settings, users and key families. The
  * connection status and the shard registry are copied under a lock, because workers read them for INFO.
  *
- * The settings and the cross-slot record are first read from any node, so that a proxy can start without a leader.
+ * The settings are first read from any node, so that a proxy can start without a leader.
  * Later reads are linearizable, so that a lagging node cannot undo a change, but a restore can.
  */
 #include "proxy/meta/sync.h"
@@ -45,7 +45,6 @@ struct kw_meta_sync {
     struct kw_meta_client *client;   /* borrowed from it */
     struct kw_discovery *discovery;  /* borrowed */
     struct kw_server *server;        /* borrowed */
-    char *id;                        /* owned; ID of this process */
     uint64_t fence;                  /* version of the failover whose old primary is fenced, or 0 */
     bool published;                  /* the published topology includes the fence */
     unsigned barriers;               /* in flight; the fence is in effect after the last one */
@@ -63,16 +62,11 @@ struct kw_meta_sync {
     unsigned durable_sent;           /* the level of "durable" being registered, or 0 */
     bool durable_stale;              /* its record may have been deleted or lost */
     struct kw_family_sync *families; /* owned */
-    void (*on_users)(struct kw_user_store *store);
-    void (*on_question)(struct kw_server *server, uint64_t id, struct kw_arg question);
+    struct kw_meta_sync_hooks hooks;
     uv_mutex_t lock;
     struct kw_meta_client_status status; /* guarded by `lock` */
     struct kw_str shard_registry;        /* owned; guarded by `lock`; kept while the service is unreachable */
     bool shard_registry_stale;           /* it must be read again */
-    void (*on_report)(void *ctx);
-    void *report_ctx;
-    void (*on_settings)(void *ctx);
-    void *settings_ctx;
     void (*closed)(void *ctx);
     void *closed_ctx;
 };
@@ -126,13 +120,11 @@ static void on_shard_registry(void *ctx, int err, const char *reply, size_t len)
         sync->shard_registry_stale = true; /* retried with the next heartbeat */
         return;
     }
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    struct kw_arg registry = kw_resp_take_string(&reader); /* empty if there is none */
     uv_mutex_lock(&sync->lock);
     kw_str_clear(&sync->shard_registry);
-    if (reply[0] == '$' && reply[1] != '-') {
-        struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
-        struct kw_arg registry = kw_resp_take_string(&reader);
-        kw_str_append(&sync->shard_registry, registry.data, registry.len);
-    }
+    kw_str_append(&sync->shard_registry, registry.data, registry.len);
     uv_mutex_unlock(&sync->lock);
 }
 
@@ -193,7 +185,7 @@ static void on_fence_applied(void *ctx, bool drained) {
         uv_timer_start(&sync->fence_timer, on_fence_timer, CONFIRMED_MS, 0);
         return;
     }
-    kw_meta_client_command(sync->client, on_fence_acked, NULL, "KEYWAY PROXY FENCED %s %llu", sync->id,
+    kw_meta_client_command(sync->client, on_fence_acked, NULL, "KEYWAY PROXY FENCED %s %llu", sync->server->info.run_id,
                            (unsigned long long)sync->fence);
 }
 
@@ -240,26 +232,21 @@ static void on_migration(struct kw_meta_sync *sync, uint32_t migration_id) {
 
 /* ---- durability ---- */
 
-/* Returns the fewest replicas that confirm any durable write of this proxy, or 0 if no write is durable. */
-static unsigned weakest_durable(const struct kw_meta_sync *sync) {
-    const struct kw_families *families = kw_namespace_families();
-    unsigned weakest = kw_server_limits(sync->server)->durable;
-    if (weakest) return weakest; /* a family can only raise it */
-    for (size_t i = 0; i < kw_families_count(families); i++) {
-        unsigned level = (unsigned)kw_families_rules(families, i)->durable;
-        if (level && (!weakest || level < weakest)) weakest = level;
-    }
-    return weakest;
-}
+/* The fewest and the most replicas that confirm any durable write of this proxy. Both are 0 if no write is durable. */
+struct durable_range {
+    unsigned weakest, strongest;
+};
 
-static unsigned strongest_durable(const struct kw_meta_sync *sync) {
+static struct durable_range durable_range(const struct kw_meta_sync *sync) {
     const struct kw_families *families = kw_namespace_families();
-    unsigned strongest = kw_server_limits(sync->server)->durable;
+    unsigned setting = kw_server_limits(sync->server)->durable; /* a family can only raise it */
+    struct durable_range range = {setting, setting};
     for (size_t i = 0; i < kw_families_count(families); i++) {
         unsigned level = (unsigned)kw_families_rules(families, i)->durable;
-        if (level > strongest) strongest = level;
+        if (!setting && level && (!range.weakest || level < range.weakest)) range.weakest = level;
+        if (level > range.strongest) range.strongest = level;
     }
-    return strongest;
+    return range;
 }
 
 static void on_durable_recorded(void *ctx, int err, const char *reply, size_t len) {
@@ -274,9 +261,10 @@ static void on_durable_recorded(void *ctx, int err, const char *reply, size_t le
 }
 
 void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
-    unsigned level = weakest_durable(sync);
+    struct durable_range range = durable_range(sync);
+    unsigned level = range.weakest;
     if (sync->closed) return;
-    kw_meta_watch_set_durable(sync->watch, strongest_durable(sync));
+    kw_meta_watch_set_durable(sync->watch, range.strongest);
     if (!level || sync->durable_sent) return;
     if (level == sync->server->durable_recorded && !sync->durable_stale) return;
     char key[KW_DURABLE_KEY_SIZE];
@@ -326,7 +314,7 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     } else {
         (void)kw_warning_clear(settings);
         sync->settings_loaded = true;
-        sync->on_settings(sync->settings_ctx);
+        sync->hooks.on_settings(sync->hooks.settings_ctx);
         kw_meta_watch_report(sync->watch, report.data);
         register_prefix(sync);
         if (sync->settings_stale) read_settings(sync);
@@ -374,7 +362,8 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     uv_mutex_lock(&sync->lock);
     sync->status = *status;
     uv_mutex_unlock(&sync->lock);
-    if (found_empty) sync->on_users(sync->server->user_store); /* before kw_families_unreachable() admits clients */
+    if (found_empty)
+        sync->hooks.on_users(sync->server->user_store); /* before kw_families_unreachable() admits clients */
     if (status->up) kw_meta_sync_record_durable(sync);
     if (status->up && sync->settings_stale) read_settings(sync);
     if (status->up && sync->shard_registry_stale) read_shard_registry(sync);
@@ -390,7 +379,7 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_status *stat
                sync->down ? "Reconnected" : "Connected", status->node);
         sync->was_connected = true;
         if (!sync->settings_loaded) read_settings(sync); /* before the families, whose reply admits clients */
-        sync->on_users(sync->server->user_store);
+        sync->hooks.on_users(sync->server->user_store);
         kw_families_refresh(sync->families);
         sync->down = false;
         return;
@@ -415,11 +404,11 @@ static void on_push(void *ctx, const struct kw_meta_push *push) {
     case KW_META_PUSH_SUSPECT:
     case KW_META_PUSH_LEAVING: on_fence(sync, push); break;
     case KW_META_PUSH_CONFIG: read_settings(sync); break;
-    case KW_META_PUSH_REPORT: sync->on_report(sync->report_ctx); break;
-    case KW_META_PUSH_ASK: sync->on_question(sync->server, push->number, push->bytes); break;
+    case KW_META_PUSH_REPORT: sync->hooks.on_report(sync->hooks.report_ctx); break;
+    case KW_META_PUSH_ASK: sync->hooks.on_question(sync->server, push->number, push->bytes); break;
     case KW_META_PUSH_FLUSH: kw_flush_apply(sync->flush, push->number); break;
     case KW_META_PUSH_MIGRATION: on_migration(sync, (uint32_t)push->number); break;
-    case KW_META_PUSH_USERS: sync->on_users(sync->server->user_store); break;
+    case KW_META_PUSH_USERS: sync->hooks.on_users(sync->server->user_store); break;
     case KW_META_PUSH_FAMILIES:
         sync->durable_stale = true;
         kw_families_refresh(sync->families);
@@ -463,11 +452,11 @@ void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out) {
 /* ---- lifecycle ---- */
 
 int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct kw_meta_sync_options *opts) {
-    const char *colon = strrchr(opts->address, ':');
-    bool is_wildcard = colon && kw_bind_is_wildcard(opts->address, (size_t)(colon - opts->address));
+    const char *address = opts->server->address, *colon = strrchr(address, ':');
+    bool is_wildcard = colon && kw_bind_is_wildcard(address, (size_t)(colon - address));
     struct kw_meta_identity identity = {
-        .id = opts->id,
-        .address = is_wildcard ? colon : opts->address,
+        .id = opts->server->info.run_id,
+        .address = is_wildcard ? colon : address,
         .version = KW_VERSION,
         .workers = opts->workers,
         .sentinel_port = opts->sentinel_port,
@@ -477,17 +466,11 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
     struct kw_meta_sync *sync = kw_calloc(1, sizeof(*sync));
     sync->discovery = opts->discovery;
     sync->server = opts->server;
-    sync->on_report = opts->on_report;
-    sync->report_ctx = opts->report_ctx;
-    sync->on_settings = opts->on_settings;
-    sync->settings_ctx = opts->settings_ctx;
-    sync->on_users = opts->on_users;
-    sync->on_question = opts->on_question;
-    sync->id = kw_strdup(opts->id);
-    sync->overrides = kw_overrides_new(opts->cfg);
+    sync->hooks = opts->hooks;
+    sync->overrides = kw_overrides_new(opts->server->cfg);
     struct kw_meta_watch_options options = {
-        .client = {.nodes = opts->nodes,
-                   .connection = {.mode = KW_META_ANY_NODE, .secret = opts->secret},
+        .client = {.nodes = opts->server->meta_nodes,
+                   .connection = {.mode = KW_META_ANY_NODE, .secret = opts->server->meta_secret},
                    .on_link = on_link,
                    .on_status = on_status,
                    .on_push = on_push,
@@ -499,13 +482,12 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
     int err = kw_meta_watch_new(&sync->watch, loop, &options);
     if (err) {
         kw_overrides_free(sync->overrides);
-        kw_free(sync->id);
         kw_free(sync);
         return err;
     }
     sync->client = kw_meta_watch_client(sync->watch);
-    sync->flush = kw_flush_new(loop, opts->server, sync->client, sync->id);
-    sync->families = kw_family_sync_new(loop, sync->client, opts->server, sync->id, &opts->families);
+    sync->flush = kw_flush_new(loop, opts->server, sync->client);
+    sync->families = kw_family_sync_new(loop, sync->client, opts->server, &opts->hooks.families);
     uv_timer_init(loop, &sync->fence_timer);
     sync->fence_timer.data = sync;
     uv_timer_init(loop, &sync->migration_timer);
@@ -524,7 +506,6 @@ static void on_timer_closed(uv_handle_t *timer) {
     kw_str_deinit(&sync->shard_registry);
     uv_mutex_destroy(&sync->lock);
     kw_overrides_free(sync->overrides);
-    kw_free(sync->id);
     kw_free(sync);
     closed(closed_ctx);
 }

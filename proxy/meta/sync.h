@@ -14,22 +14,11 @@
 
 struct kw_meta_sync;
 struct kw_discovery;
-struct kw_config;
 struct kw_user_store;
 struct kw_server;
 struct kw_topology;
 
-struct kw_meta_sync_options {
-    const char *nodes, *secret;
-    const char *id;                  /* ID of this process */
-    const char *address;             /* "host:port" that this proxy listens on; the host may be a wildcard */
-    unsigned workers;                /* number of worker threads */
-    const char *user;                /* the ACL user that runs client commands on the nodes; copied */
-    unsigned sentinel_port;          /* at which other proxies check this one; 0: none */
-    bool has_seeds;                  /* discovery can find the Redis nodes without the service */
-    struct kw_discovery *discovery;  /* borrowed; must outlive this */
-    struct kw_server *server;        /* borrowed */
-    struct kw_config *cfg;           /* borrowed; cluster-wide settings are applied to it */
+struct kw_meta_sync_hooks {
     struct kw_family_hooks families; /* callbacks that apply a key family change */
     void (*on_report)(void *ctx);    /* the service wants a report for its status page */
     void *report_ctx;
@@ -38,6 +27,16 @@ struct kw_meta_sync_options {
     void (*on_users)(struct kw_user_store *store); /* called when the users may have changed */
     /* Called with a question from another proxy, borrowed for the call. See kw_peers_answer(). */
     void (*on_question)(struct kw_server *server, uint64_t id, struct kw_arg question);
+};
+
+struct kw_meta_sync_options {
+    unsigned workers;               /* number of worker threads */
+    const char *user;               /* the ACL user that runs client commands on the nodes; copied */
+    unsigned sentinel_port;         /* at which other proxies check this one; 0: none */
+    bool has_seeds;                 /* discovery can find the Redis nodes without the service */
+    struct kw_discovery *discovery; /* borrowed; must outlive this */
+    struct kw_server *server;       /* borrowed; cluster-wide settings are applied to its configuration */
+    struct kw_meta_sync_hooks hooks;
 };
 
 /* Connects to the service. Returns 0 or KW_EINVALID. Main thread. */
@@ -59,7 +58,7 @@ enum { KW_REQUEST_ID_TEXT = 33 };
 /* Returns true if connected to a metadata node that knows a leader. Main thread. */
 bool kw_meta_sync_has_leader(const struct kw_meta_sync *sync);
 
-/* Takes a reference to a new topology, which also shows whether an empty service is acceptable. Main thread. */
+/* Decides from a new topology whether an empty service is acceptable. Main thread. */
 void kw_meta_sync_on_topology(const struct kw_topology *topology);
 
 /* Returns true while the service is rejected because it is empty. Main thread. */

@@ -161,16 +161,6 @@ bool kw_lane_is_carrier(struct kw_arg name) {
            (memcmp(name.data + TAG_END, "}c:", 3) == 0 || memcmp(name.data + TAG_END, "}p:", 3) == 0);
 }
 
-/* Appends the frame from offset `skip` on. Large pieces are shared. Returns 0 or KW_ENOMEM. */
-static int append_tail(struct kw_outq *to, struct kw_pool *pool, const struct kw_outq *frame, size_t skip) {
-    int err = 0;
-    for (const struct kw_seg *seg = frame->head; seg && !err; seg = seg->next) {
-        if (seg->len > skip) err = kw_outq_add_try(to, pool, seg->chunk, seg->off + skip, seg->len - skip);
-        skip -= skip < seg->len ? skip : seg->len;
-    }
-    return err;
-}
-
 bool kw_lane_deliver(struct kw_topic *carrier, struct kw_arg head, size_t payload_at, const struct kw_outq *frame) {
     KW_ASSERT(carrier->is_carrier && payload_at <= head.len);
     const char *end = head.data + head.len, *line_end = memchr(head.data + payload_at, '\n', head.len - payload_at);
@@ -191,7 +181,7 @@ bool kw_lane_deliver(struct kw_topic *carrier, struct kw_arg head, size_t payloa
     struct kw_outq message = {0};
     size_t capacity = text.len + (frame->bytes < KW_REF_MIN ? frame->bytes : 0);
     bool is_built = kw_outq_copy_try(&message, pool, text.data, text.len, capacity) &&
-                    append_tail(&message, pool, frame, message_at) == 0;
+                    kw_pubsub_append_tail(&message, pool, frame, message_at) == 0;
     kw_pubsub_deliver(carrier, is_built ? &message : NULL);
     kw_outq_clear(&message, pool);
     kw_str_deinit(&text);

@@ -56,9 +56,7 @@ struct kw_feed {
     uint64_t slots_version; /* topology version at the last query */
 };
 
-static const struct {
-    const char *subscribe, *unsubscribe, *message;
-} verbs[KW_TOPIC_KINDS] = {
+const struct kw_topic_verbs kw_topic_verbs[KW_TOPIC_KINDS] = {
     [KW_TOPIC_CHANNEL] = {"subscribe", "unsubscribe", "message"},
     [KW_TOPIC_PATTERN] = {"psubscribe", "punsubscribe", "pmessage"},
     [KW_TOPIC_SHARD] = {"ssubscribe", "sunsubscribe", "smessage"},
@@ -155,8 +153,8 @@ uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, enum k
     op->unsubscribing = feed->pubsub->unsubscribing;
     if (op->unsubscribing) op->unsubscribing->pending++;
     switch (command) {
-    case KW_FEED_SUBSCRIBE: send_op(feed, op, "%s %.*s", verbs[op->kind].subscribe, KW_ARG(name)); break;
-    case KW_FEED_UNSUBSCRIBE: send_op(feed, op, "%s %.*s", verbs[op->kind].unsubscribe, KW_ARG(name)); break;
+    case KW_FEED_SUBSCRIBE: send_op(feed, op, "%s %.*s", kw_topic_verbs[op->kind].subscribe, KW_ARG(name)); break;
+    case KW_FEED_UNSUBSCRIBE: send_op(feed, op, "%s %.*s", kw_topic_verbs[op->kind].unsubscribe, KW_ARG(name)); break;
     case KW_FEED_SET_WEIGHT: send_op(feed, op, "KW.PUBSUB SET %s %.*s %u", kind, KW_ARG(name), topic->weight); break;
     case KW_FEED_LEAVE: send_op(feed, op, "KW.PUBSUB LEAVE %s %.*s", kind, KW_ARG(name)); break;
     case KW_FEED_DELETE_WEIGHT: send_op(feed, op, "KW.PUBSUB DEL %s %.*s", kind, KW_ARG(name)); break;
@@ -208,8 +206,8 @@ static void handle_confirmation(struct kw_feed *feed, enum kw_topic_kind kind, e
                                 const struct kw_arg *name) {
     const struct op *op = STAILQ_FIRST(&feed->ops);
     struct kw_topic *topic = kw_topic_find(feed->pubsub, kind, name->data, name->len);
-    if (op && !op->slots_query && op->kind == kind && op->command == command && op->len == name->len &&
-        memcmp(op->name, name->data, name->len) == 0) {
+    if (op && !op->slots_query && op->kind == kind && op->command == command &&
+        kw_arg_same((struct kw_arg){op->name, op->len}, *name)) {
         complete_op(feed);
     } else if (command == KW_FEED_UNSUBSCRIBE && topic) {
         kw_topic_source_ended(topic, feed);
@@ -246,14 +244,12 @@ static bool is_own_node(const struct kw_feed *feed, const struct kw_arg *id) {
 static void handle_marker(struct kw_feed *feed, const struct kw_outq *frame) {
     struct kw_arg payload;
     char *copy = copy_element(frame, 3, &payload);
-    const char *space = memchr(payload.data, ' ', payload.len);
-    struct kw_arg id = {payload.data, space ? (size_t)(space - payload.data) : 0};
-    struct kw_arg marker = space ? (struct kw_arg){space + 1, payload.len - id.len - 1} : id;
+    struct kw_arg marker = payload, id = kw_arg_cut(&marker, ' ');
     if (kw_starts_with(payload.data, payload.len, KW_CUT_MARKER)) {
         kw_cut_on_marker(feed->pubsub, feed->node, marker);
     } else if (kw_starts_with(payload.data, payload.len, KW_MOVE_MARKER)) {
         kw_home_on_marker(feed->pubsub, feed, marker);
-    } else if (space && is_own_node(feed, &id)) {
+    } else if (id.len < payload.len && is_own_node(feed, &id)) {
         kw_event_filter_mark(&feed->filter, &marker, kw_worker_now_us(feed->pubsub->worker));
         deliver_notifications(feed);
     }
@@ -333,14 +329,14 @@ static bool handle_push(struct kw_feed *feed, const char *head, size_t len, cons
     if (!read_bulk(&at, end, &type) || !read_bulk(&at, end, &name)) return false;
     for (int i = 0; i < KW_TOPIC_KINDS; i++) {
         enum kw_topic_kind kind = (enum kw_topic_kind)i;
-        bool subscribe = kw_arg_equals(type, verbs[kind].subscribe);
-        if (kw_arg_equals(type, verbs[kind].message)) {
+        bool subscribe = kw_arg_equals(type, kw_topic_verbs[kind].subscribe);
+        if (kw_arg_equals(type, kw_topic_verbs[kind].message)) {
             if (kind == KW_TOPIC_SHARD && kw_lane_is_carrier(name))
                 return handle_carried(feed, name, (struct kw_arg){head, len}, (size_t)(at - head), frame);
             channel = name;
             if (kind == KW_TOPIC_PATTERN && !read_bulk(&at, end, &channel)) return false;
             handle_message(feed, kind, &name, &channel, frame);
-        } else if (subscribe || kw_arg_equals(type, verbs[kind].unsubscribe)) {
+        } else if (subscribe || kw_arg_equals(type, kw_topic_verbs[kind].unsubscribe)) {
             handle_confirmation(feed, kind, subscribe ? KW_FEED_SUBSCRIBE : KW_FEED_UNSUBSCRIBE, &name);
         }
     }
@@ -369,13 +365,10 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
 /* Records the slot's new owner when a shard channel is rejected with "-MOVED 3999 127.0.0.1:6381". */
 static void learn_owner(struct kw_feed *feed, const struct op *op, const char *text, size_t len) {
     struct kw_worker *worker = feed->pubsub->worker;
-    char line[400];
-    if (len >= sizeof(line)) len = sizeof(line) - 1;
-    memcpy(line, text, len);
-    line[len] = '\0';
-    line[strcspn(line, "\r\n")] = '\0';
-    char *addr = strncmp(line, "-MOVED ", 7) == 0 ? strchr(line + 7, ' ') : NULL;
-    struct kw_node *node = addr ? kw_node_find(worker, addr + 1, strlen(addr + 1)) : NULL;
+    struct kw_arg rest = {text, kw_resp_line_len(text, len)};
+    bool moved = kw_arg_equals(kw_arg_cut(&rest, ' '), "-MOVED");
+    (void)kw_arg_cut(&rest, ' '); /* the slot */
+    struct kw_node *node = moved ? kw_node_find(worker, rest.data, rest.len) : NULL;
     struct kw_topic *topic = kw_topic_find(feed->pubsub, op->kind, op->name, op->len);
     if (node && topic && topic->slot >= 0) kw_slots_moved(worker, (unsigned)topic->slot, node);
     kw_server_refresh_topology(worker->server);

@@ -26,9 +26,6 @@
 enum { EARLY_MAX = 1024 * 1024 };      /* bytes of messages that wait for the reply to SUBSCRIBE */
 enum { RETIRED_US = 5 * 1000 * 1000 }; /* as long as the event filter can hold a notification */
 
-static const char *const subscribe_verbs[] = {"subscribe", "psubscribe", "ssubscribe"};
-static const char *const unsubscribe_verbs[] = {"unsubscribe", "punsubscribe", "sunsubscribe"};
-
 struct kw_pubsub *kw_pubsub_new(struct kw_worker *worker) {
     struct kw_pubsub *pubsub = kw_calloc(1, sizeof(*pubsub));
     pubsub->worker = worker;
@@ -36,7 +33,6 @@ struct kw_pubsub *kw_pubsub_new(struct kw_worker *worker) {
 }
 
 void kw_pubsub_free(struct kw_pubsub *pubsub) {
-    if (!pubsub) return;
     for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
         KW_ASSERT(pubsub->topics[kind].count == 0);
         kw_table_deinit(&pubsub->topics[kind]);
@@ -328,11 +324,10 @@ static void finish(struct kw_subscribe_wait *wait) {
     for (size_t i = 0; i < wait->count; i++) {
         struct kw_membership *member = wait->members[i];
         member_activate(member);
-        confirm(&out, kw_session_resp(session), subscribe_verbs[wait->kind], member->node.key, member->node.len,
-                confirmation_count(session->cold->sub, wait->kind));
+        confirm(&out, kw_session_resp(session), kw_topic_verbs[wait->kind].subscribe, member->node.key,
+                member->node.len, confirmation_count(session->cold->sub, wait->kind));
     }
-    for (const struct kw_seg *seg = wait->early.head; seg; seg = seg->next)
-        kw_str_append(&out, seg->chunk->data + seg->off, seg->len);
+    kw_outq_append_to(&wait->early, 0, &out);
     update_subscribed(session);
     wait_free(wait);
     /* Sent even after CLIENT REPLY OFF, because these are pushes and not replies. */
@@ -410,7 +405,8 @@ static void unsubscribe_one(struct kw_session *session, enum kw_topic_kind kind,
     struct kw_str copy = {0};
     kw_str_append(&copy, name, len); /* the name may be freed with its topic */
     if (member) member_free(member);
-    confirm(out, kw_session_resp(session), unsubscribe_verbs[kind], copy.data, copy.len, confirmation_count(sub, kind));
+    confirm(out, kw_session_resp(session), kw_topic_verbs[kind].unsubscribe, copy.data, copy.len,
+            confirmation_count(sub, kind));
     kw_str_deinit(&copy);
 }
 
@@ -478,7 +474,8 @@ void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, 
     unsubscribing_begin(session);
     for (size_t i = 0; i < count; i++) unsubscribe_one(session, kind, names[i].data, names[i].len, out);
     if (count == 0 && sub->tables[kind].count == 0) {
-        confirm(out, kw_session_resp(session), unsubscribe_verbs[kind], NULL, 0, confirmation_count(sub, kind));
+        confirm(out, kw_session_resp(session), kw_topic_verbs[kind].unsubscribe, NULL, 0,
+                confirmation_count(sub, kind));
     }
     struct kw_table_node *node;
     while (count == 0 && (node = kw_table_next(&sub->tables[kind], NULL))) {
@@ -511,8 +508,16 @@ void kw_pubsub_leave(struct kw_session *session) {
 
 /* ---- messages */
 
-static int append_frame(struct kw_outq *to, struct kw_pool *pool, const struct kw_outq *frame, char first) {
+int kw_pubsub_append_tail(struct kw_outq *to, struct kw_pool *pool, const struct kw_outq *frame, size_t skip) {
     int err = 0;
+    for (const struct kw_seg *seg = frame->head; seg && !err; seg = seg->next) {
+        if (seg->len > skip) err = kw_outq_add_try(to, pool, seg->chunk, seg->off + skip, seg->len - skip);
+        skip -= skip < seg->len ? skip : seg->len;
+    }
+    return err;
+}
+
+static int append_frame(struct kw_outq *to, struct kw_pool *pool, const struct kw_outq *frame, char first) {
     if (frame->bytes < KW_REF_MIN && frame->head->len == frame->bytes) {
         char *copy = kw_outq_copy_try(to, pool, frame->head->chunk->data + frame->head->off, frame->bytes, 4096);
         if (!copy) return -1;
@@ -520,12 +525,7 @@ static int append_frame(struct kw_outq *to, struct kw_pool *pool, const struct k
         return 0;
     }
     if (!kw_outq_copy_try(to, pool, &first, 1, 64)) return -1;
-    size_t skip = 1;
-    for (const struct kw_seg *seg = frame->head; seg && !err; seg = seg->next) {
-        if (seg->len > skip) err = kw_outq_add_try(to, pool, seg->chunk, seg->off + skip, seg->len - skip);
-        skip = 0;
-    }
-    return err;
+    return kw_pubsub_append_tail(to, pool, frame, 1);
 }
 
 /* Closes the member's client, which frees all its memberships. Returns the next member, or NULL if none is left. */

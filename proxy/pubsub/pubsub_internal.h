@@ -168,6 +168,8 @@ void kw_topic_source_ended(struct kw_topic *topic, const struct kw_feed *feed);
 void kw_topic_source_lost(struct kw_topic *topic, const struct kw_feed *feed);
 
 /* ---- feed.c */
+/* The names of the commands and pushes for each kind of topic. */
+extern const struct kw_topic_verbs { const char *subscribe, *unsubscribe, *message; } kw_topic_verbs[KW_TOPIC_KINDS];
 /* Returns the node's feed, and creates it if necessary. Returns NULL if the node is unreachable. */
 struct kw_feed *kw_feed_get(struct kw_pubsub *pubsub, struct kw_node *node);
 struct kw_node *kw_feed_node(const struct kw_feed *feed);
@@ -232,6 +234,8 @@ void kw_cut_leave(struct kw_subscriber *sub);
 /* ---- pubsub.c */
 /* Delivers a message to all subscribers. `frame` is a RESP3 push, or NULL to close them for lack of memory. */
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame);
+/* Appends the frame from offset `skip` on. Large pieces are shared. Returns 0 or KW_ENOMEM. */
+int kw_pubsub_append_tail(struct kw_outq *to, struct kw_pool *pool, const struct kw_outq *frame, size_t skip);
 /* Delivers a notification to the subscribers whose own channel or pattern matches it. */
 void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *notification);
 /* Counts one node command as finished. The last one completes the UNSUBSCRIBE. */

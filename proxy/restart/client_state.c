@@ -177,10 +177,6 @@ void kw_client_save_connection(const struct kw_session *session, struct kw_args 
 
 /* ---- restoring */
 
-uint64_t kw_client_record_id(const struct kw_arg *record, size_t count) {
-    return kw_record_number((struct kw_record){record, record + count}, "id");
-}
-
 static union kw_address address_of(const struct kw_arg *value) {
     struct sockaddr_storage address = {0};
     if (value && value->len <= sizeof(address)) memcpy(&address, value->data, value->len);
@@ -230,9 +226,8 @@ static const char *restore_access(struct kw_session *session, struct kw_record r
     return kw_pubsub_is_allowed(session, session->user) ? NULL : "its user may no longer use one of its channels";
 }
 
-struct kw_session *kw_client_restore(struct kw_worker *worker, const struct kw_arg *fields, size_t count) {
+struct kw_session *kw_client_restore(struct kw_worker *worker, struct kw_record record) {
     static struct kw_log_limit limit;
-    struct kw_record record = {fields, fields + count};
     atomic_fetch_add_explicit(&worker->clients.load, 1, memory_order_relaxed);
     struct kw_session *session = kw_session_new(worker, kw_record_number(record, "id"));
     restore_details(session, record);
@@ -286,8 +281,8 @@ static bool restore_output(struct kw_session *session, const struct kw_arg *outp
     return true;
 }
 
-void kw_client_attach(struct kw_session *session, int fd, const struct kw_arg *fields, size_t count) {
-    struct kw_record record = {fields, fields + count}, rest = record;
+void kw_client_attach(struct kw_session *session, int fd, struct kw_record record) {
+    struct kw_record rest = record;
     const struct kw_arg *input = kw_record_find(record, "input");
     if (!kw_session_open(session, fd, false)) return;
     if (!restore_output(session, kw_record_find(record, "output"))) {

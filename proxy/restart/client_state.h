@@ -7,7 +7,7 @@
 
 #include <stdbool.h>
 
-#include "base/arg.h"
+#include "base/record.h"
 
 struct kw_session;
 struct kw_worker;
@@ -34,11 +34,8 @@ void kw_client_save_connection(const struct kw_session *session, struct kw_args 
  * Creates a session without a socket. Returns NULL, after logging the reason, if the current configuration does not
  * allow its user, database or subscriptions.
  */
-struct kw_session *kw_client_restore(struct kw_worker *worker, const struct kw_arg *record, size_t count);
+struct kw_session *kw_client_restore(struct kw_worker *worker, struct kw_record record);
 /* Gives a restored session its socket, and starts serving it. Takes ownership of `fd`. */
-void kw_client_attach(struct kw_session *session, int fd, const struct kw_arg *record, size_t count);
-
-/* Returns the client ID in a record, or 0. */
-uint64_t kw_client_record_id(const struct kw_arg *record, size_t count);
+void kw_client_attach(struct kw_session *session, int fd, struct kw_record record);
 
 #endif

@@ -92,8 +92,8 @@ static void begin_batch(struct kw_receiver *receiver, struct kw_arg id) {
     uv_timer_start(&receiver->timer, on_step, STEP_MS, STEP_MS);
 }
 
-static void add_subscriber(struct kw_receiver *receiver, const struct kw_arg *record, size_t count) {
-    struct kw_session *session = kw_client_restore(receiver->worker, record, count);
+static void add_subscriber(struct kw_receiver *receiver, struct kw_record record) {
+    struct kw_session *session = kw_client_restore(receiver->worker, record);
     if (session && session->subscribed) {
         kw_cut_add(receiver->open->cut, session);
     } else if (session) {
@@ -112,8 +112,8 @@ static void on_end(void *ctx) {
 }
 
 /* Returns the session that SUBSCRIBER created for this record, or NULL if there is none or it was closed. */
-static struct kw_session *find_subscriber(const struct batch *batch, const struct kw_arg *record, size_t count) {
-    uint64_t id = kw_client_record_id(record, count);
+static struct kw_session *find_subscriber(const struct batch *batch, struct kw_record record) {
+    uint64_t id = kw_record_number(record, "id");
     struct kw_session *session = kw_cut_next(batch->cut, NULL);
     while (session && session->pipeline.id != id) session = kw_cut_next(batch->cut, session);
     return session;
@@ -121,14 +121,13 @@ static struct kw_session *find_subscriber(const struct batch *batch, const struc
 
 static void receive_client(struct kw_receiver *receiver, struct kw_channel_message *message, bool is_subscriber) {
     KW_ASSERT(message->fd >= 0 && (receiver->open || !is_subscriber));
-    const struct kw_arg *record = message->argv + 1;
-    size_t count = message->argc - 1;
+    struct kw_record record = {message->argv + 1, message->argv + message->argc};
     kw_channel_command(receiver->channel, -1, "ACK");
     (void)kw_channel_flush(receiver->channel); /* after a failure, the old process is gone or has given the client up */
-    struct kw_session *session = is_subscriber ? find_subscriber(receiver->open, record, count)
-                                               : kw_client_restore(receiver->worker, record, count);
+    struct kw_session *session =
+        is_subscriber ? find_subscriber(receiver->open, record) : kw_client_restore(receiver->worker, record);
     if (!session) return;
-    kw_client_attach(session, message->fd, record, count);
+    kw_client_attach(session, message->fd, record);
     message->fd = -1;
 }
 
@@ -144,7 +143,7 @@ static void on_message(void *ctx, struct kw_channel_message *message) {
     } else if (!receiver->open) {
         return;
     } else if (kw_arg_equals(type, "SUBSCRIBER")) {
-        add_subscriber(receiver, message->argv + 1, message->argc - 1);
+        add_subscriber(receiver, (struct kw_record){message->argv + 1, message->argv + message->argc});
     } else if (kw_arg_equals(type, "PUBLISH")) {
         receiver->open->state = PREPARING;
     } else if (kw_arg_equals(type, "ATTACH") && message->fd >= 0) {

@@ -25,6 +25,7 @@
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/drain/drain.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/async.h"
 #include "proxy/restart/format.h"
@@ -302,8 +303,18 @@ static void begin_moving(struct kw_restart *restart, size_t new_workers) {
     kw_free(fds);
 }
 
+/* Returns a static reason why the process cannot be restarted now, or NULL. */
+static const char *current_obstacle(struct kw_server *server) {
+    if (kw_drain_is_final(server->drain)) return "The proxy is shutting down.";
+    if (server->taking_over) return "Another hot restart is in progress.";
+    if (server->drain_phase != KW_DRAIN_OFF) return "The proxy is draining. Cancel the drain first.";
+    if (kw_alert_flags(&server->alert) & KW_ALERT_PAUSE)
+        return "CLIENT PAUSE is in effect, and the new process would not honor it. Try again when it has ended.";
+    return NULL;
+}
+
 static void on_ready(struct kw_restart *restart, size_t new_workers) {
-    const char *obstacle = restart->hooks.obstacle(restart->hooks.ctx);
+    const char *obstacle = current_obstacle(restart->server);
     if (!obstacle && settings_have_changed(restart)) obstacle = "A setting changed during the restart. Try again.";
     if (obstacle) {
         abort_restart(restart, SIGKILL, "%s", obstacle);
@@ -458,7 +469,7 @@ static const char *find_obstacle(const struct kw_restart *restart) {
     if (getpid() == 1) return "The proxy is process 1, so its container would stop. Replace the container instead.";
     if (!kw_config_is_repeatable(restart->server->cfg))
         return "The configuration came from a pipe, and cannot be read again. Restart the proxy.";
-    return restart->hooks.obstacle(restart->hooks.ctx);
+    return current_obstacle(restart->server);
 }
 
 static void begin(struct kw_restart *restart, struct requester requester) {

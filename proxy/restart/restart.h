@@ -21,8 +21,6 @@ struct kw_server;
 struct kw_settings;
 
 struct kw_restart_hooks {
-    /* Returns a static reason why the process cannot be restarted now, or NULL. */
-    const char *(*obstacle)(void *ctx);
     /* Returns the number of slots that this process can reach. The new one must reach as many. */
     unsigned (*served_slots)(void *ctx);
     /* Stops or resumes accepting clients. */

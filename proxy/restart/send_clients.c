@@ -88,13 +88,13 @@ static bool send_client(struct lane *lane, struct kw_session *session) {
 static void pop_parcel(struct lane *lane, bool restore) {
     KW_ASSERT(lane->sender->unacked > 0);
     struct parcel *parcel = STAILQ_FIRST(&lane->unacked);
-    const struct kw_args *record = &parcel->record;
+    struct kw_record record = {parcel->record.argv, parcel->record.argv + parcel->record.argc};
     STAILQ_REMOVE_HEAD(&lane->unacked, entry);
     lane->sender->unacked--;
     struct kw_session *session =
-        restore && !parcel->subscribed ? kw_client_restore(lane->sender->worker, record->argv, record->argc) : NULL;
+        restore && !parcel->subscribed ? kw_client_restore(lane->sender->worker, record) : NULL;
     if (session) {
-        kw_client_attach(session, parcel->fd, record->argv, record->argc);
+        kw_client_attach(session, parcel->fd, record);
     } else {
         kw_descriptors_close_copy(parcel->fd);
     }

@@ -124,7 +124,7 @@ static void on_poll(uv_timer_t *timer) {
 }
 
 void kw_takeover_stop(struct kw_takeover *takeover) {
-    if (!kw_takeover_is_pending(takeover)) return;
+    if (!takeover || !takeover->control) return;
     kw_channel_close(takeover->control);
     takeover->control = NULL;
     uv_close((uv_handle_t *)&takeover->poll, NULL);
@@ -183,10 +183,6 @@ void kw_takeover_start(struct kw_takeover *takeover, uv_loop_t *loop, struct kw_
     uv_timer_init(loop, &takeover->poll);
     takeover->poll.data = takeover;
     uv_timer_start(&takeover->poll, on_poll, 0, POLL_MS);
-}
-
-bool kw_takeover_is_pending(const struct kw_takeover *takeover) {
-    return takeover && takeover->control;
 }
 
 void kw_takeover_free(struct kw_takeover *takeover) {

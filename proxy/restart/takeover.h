@@ -41,11 +41,10 @@ const char *kw_takeover_stable_id(const struct kw_takeover *takeover);
 void kw_takeover_start(struct kw_takeover *takeover, uv_loop_t *loop, struct kw_server *server,
                        const struct kw_takeover_hooks *hooks);
 
-/* Returns true until the takeover is committed or stopped. The remaining functions also accept NULL. */
-bool kw_takeover_is_pending(const struct kw_takeover *takeover);
-/* Gives up a pending takeover, because the process is shutting down. The old process then keeps serving. */
+/* Gives up a pending takeover, because the process is shutting down. The old process then keeps serving. Accepts NULL.
+ */
 void kw_takeover_stop(struct kw_takeover *takeover);
-/* Call after the event loop has exited, or if it never ran. */
+/* Call after the event loop has exited, or if it never ran. Accepts NULL. */
 void kw_takeover_free(struct kw_takeover *takeover);
 
 #endif

@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command_writer.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/registry/scripts.h"
@@ -84,7 +85,7 @@ void kw_cmd_script_show(struct kw_command_call *call) {
     struct kw_scripts *scripts = call->session->worker->server->scripts;
     struct kw_str text = {0};
     if (kw_scripts_find(scripts, call->argv[2].data, call->argv[2].len, kw_scripts_sequence(scripts), &text)) {
-        kw_str_resp_bulk(call->out, text.data ? text.data : "", text.len);
+        kw_str_resp_bulk(call->out, text.data, text.len);
     } else {
         kw_gather(call, finish_show, &(struct kw_broadcast_options){.tolerant = true});
     }
@@ -116,8 +117,7 @@ static enum priority priority_of(const struct kw_request *part) {
     return kw_request_has_error(part, "UNKILLABLE") ? UNKILLABLE : OTHER_ERROR;
 }
 
-static bool merge_kill(struct kw_worker *worker, struct kw_request *parent) {
-    (void)worker;
+static bool merge_kill(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     struct kw_request *best = group->parts[0];
     for (uint32_t i = 1; i < group->part_count; i++) {
@@ -166,8 +166,7 @@ static bool runs_script(const struct kw_request *part) {
     return true;
 }
 
-static bool merge_running(struct kw_worker *worker, struct kw_request *parent) {
-    (void)worker;
+static bool merge_running(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     struct kw_request *shown = group->parts[0];
     for (uint32_t i = 0; i < group->part_count; i++) {
@@ -197,12 +196,11 @@ struct row {
     bool is_function;
     char title[KW_SCRIPT_TITLE_SIZE];
     struct kw_script_stats stats;
-    char *shards[SHARDS_MAX]; /* owned addresses */
-    size_t shard_count;
+    struct kw_args shards; /* owned addresses */
 };
 
 struct list {
-    struct row **rows; /* owned */
+    struct row *rows; /* owned */
     size_t count, cap;
     size_t limit;
 };
@@ -210,34 +208,30 @@ struct list {
 static void list_free(void *context) {
     struct list *list = context;
     for (size_t i = 0; i < list->count; i++) {
-        for (size_t n = 0; n < list->rows[i]->shard_count; n++) kw_free(list->rows[i]->shards[n]);
-        kw_free(list->rows[i]->name);
-        kw_free(list->rows[i]);
+        kw_args_deinit(&list->rows[i].shards);
+        kw_free(list->rows[i].name);
     }
-    kw_free((void *)list->rows);
+    kw_free(list->rows);
     kw_free(list);
 }
 
 static struct row *row_of(struct list *list, const struct kw_script *script) {
     for (size_t i = 0; i < list->count; i++) {
-        struct row *row = list->rows[i];
+        struct row *row = &list->rows[i];
         if (row->is_function == script->is_function && strcmp(row->name, script->name) == 0) return row;
     }
     if (list->count == list->cap) {
         list->cap = list->cap ? list->cap * 2 : 64;
-        list->rows = (struct row **)kw_realloc((void *)list->rows, list->cap * sizeof(struct row *));
+        list->rows = kw_realloc(list->rows, list->cap * sizeof(*list->rows));
     }
-    struct row *row = kw_calloc(1, sizeof(*row));
-    row->is_function = script->is_function;
-    row->name = kw_strdup(script->name);
-    list->rows[list->count++] = row;
+    struct row *row = &list->rows[list->count++];
+    *row = (struct row){.name = kw_strdup(script->name), .is_function = script->is_function};
     return row;
 }
 
 static void add_shard(struct row *row, const char *addr) {
-    size_t i = 0;
-    while (i < row->shard_count && strcmp(row->shards[i], addr) != 0) i++;
-    if (i == row->shard_count && i < SHARDS_MAX) row->shards[row->shard_count++] = kw_strdup(addr);
+    if (row->shards.argc < SHARDS_MAX && !kw_args_contain(&row->shards, kw_arg_of(addr)))
+        kw_args_add_text(&row->shards, addr);
 }
 
 static void collect_stats(struct kw_worker *worker, void *context) {
@@ -254,7 +248,7 @@ static void collect_stats(struct kw_worker *worker, void *context) {
 }
 
 static int compare_total_time(const void *a, const void *b) {
-    const struct kw_script_stats *left = &(*(struct row *const *)a)->stats, *right = &(*(struct row *const *)b)->stats;
+    const struct kw_script_stats *left = &((const struct row *)a)->stats, *right = &((const struct row *)b)->stats;
     return (left->total_us < right->total_us) - (left->total_us > right->total_us);
 }
 
@@ -271,16 +265,16 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
     kw_str_resp_named_int(out, "p99_us", (long long)kw_script_stats_quantile(stats, 0.99));
     kw_str_resp_named_int(out, "max_us", (long long)stats->max_us);
     kw_str_resp_text(out, "shards");
-    kw_str_resp_array(out, row->shard_count);
-    for (size_t i = 0; i < row->shard_count; i++) kw_str_resp_text(out, row->shards[i]);
+    kw_str_resp_array(out, row->shards.argc);
+    kw_resp_args(out, row->shards.argv, row->shards.argc);
 }
 
 static void write_reply(struct kw_worker *worker KW_UNUSED, void *context, int resp, struct kw_str *out) {
     struct list *list = context;
-    if (list->count) qsort((void *)list->rows, list->count, sizeof(struct row *), compare_total_time);
+    if (list->count) qsort(list->rows, list->count, sizeof(*list->rows), compare_total_time);
     size_t limit = list->count < list->limit ? list->count : list->limit;
     kw_str_resp_array(out, limit);
-    for (size_t i = 0; i < limit; i++) print_row(list->rows[i], resp, out);
+    for (size_t i = 0; i < limit; i++) print_row(&list->rows[i], resp, out);
 }
 
 /* KEYWAY SCRIPTS [count] */

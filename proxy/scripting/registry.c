@@ -25,6 +25,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/locks/prefix_emulation.h"
+#include "proxy/meta/call.h"
 #include "proxy/request/route.h"
 #include "proxy/session/call.h"
 #include "proxy/session/transaction.h"
@@ -83,8 +84,6 @@ static struct kw_scripts *scripts_of(const struct kw_worker *worker) {
 
 /* ---- queries */
 
-typedef bool reply_fn(void *ctx, const char *reply, size_t len);
-
 static struct kw_script_query *add_query(struct kw_worker *worker, enum query_kind kind, const char *sha1) {
     struct kw_script_query *query = kw_calloc(1, sizeof(*query));
     query->worker = worker;
@@ -97,11 +96,10 @@ static struct kw_script_query *add_query(struct kw_worker *worker, enum query_ki
 }
 
 static struct kw_script_query *send_query(struct kw_worker *worker, enum query_kind kind, const char *sha1,
-                                          const struct kw_arg *argv, size_t argc, unsigned timeout_ms, reply_fn *fn) {
+                                          const struct kw_arg *argv, size_t argc, unsigned timeout_ms,
+                                          kw_leader_reply_fn *fn) {
     struct kw_script_query *query = add_query(worker, kind, sha1);
-    struct kw_leader_request request = {
-        .argv = argv, .argc = argc, .resp = 2, .timeout_ms = timeout_ms, .fn = fn, .ctx = query};
-    kw_leader_send(kw_worker_leader(worker), &request);
+    kw_leader_query(kw_worker_leader(worker), argv, argc, timeout_ms, fn, query);
     return query;
 }
 
@@ -149,10 +147,8 @@ static void finish(struct kw_script_query *query, const char *error) {
 
 /* ---- storing scripts */
 
-static bool on_removed(void *ctx, const char *reply, size_t len) {
+static bool on_removed(void *ctx, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
     struct kw_script_query *query = ctx;
-    (void)reply;
-    (void)len;
     query->worker->scripts.writes--;
     finish(query, NULL);
     return true;
@@ -164,10 +160,9 @@ static void remove_script(struct kw_worker *worker, const char *sha1) {
     send_query(worker, QUERY_REMOVE, sha1, argv, KW_ARRAY_LEN(argv), STORE_MS, on_removed);
 }
 
-static bool on_stored(void *ctx, const char *reply, size_t len) {
+static bool on_stored(void *ctx, const char *reply, size_t len KW_UNUSED) {
     struct kw_script_query *query = ctx;
     struct kw_scripts *scripts = scripts_of(query->worker);
-    (void)len;
     if (query->generation != kw_scripts_generation(scripts)) {
         remove_script(query->worker, query->sha1);
     } else if (reply[0] == ':') {
@@ -193,10 +188,10 @@ static bool may_share(struct kw_worker *worker, const struct kw_arg *text) {
 /* Takes a token for a background store. Returns false if the rate limit is reached. */
 static bool take_store_token(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker), oldest_us = (uint64_t)STORES_BURST * STORE_INTERVAL_US;
-    if (worker->scripts.registry->store_bucket_us + oldest_us < now_us)
-        worker->scripts.registry->store_bucket_us = now_us - oldest_us;
-    if (worker->scripts.registry->store_bucket_us + STORE_INTERVAL_US > now_us) return false;
-    worker->scripts.registry->store_bucket_us += STORE_INTERVAL_US;
+    uint64_t *bucket_us = &worker->scripts.registry->store_bucket_us;
+    if (*bucket_us + oldest_us < now_us) *bucket_us = now_us - oldest_us;
+    if (*bucket_us + STORE_INTERVAL_US > now_us) return false;
+    *bucket_us += STORE_INTERVAL_US;
     return true;
 }
 

@@ -60,13 +60,6 @@ static void confirm(struct kw_sentinel_client *client, const char *command, cons
     kw_str_resp_int(&client->out, (long long)kw_sentinel_subscription_count(client));
 }
 
-static bool contains(const struct kw_args *list, struct kw_arg topic) {
-    for (size_t i = 0; i < list->argc; i++) {
-        if (kw_arg_same(list->argv[i], topic)) return true;
-    }
-    return false;
-}
-
 static enum kw_sentinel_topic topic_kind(const struct call *call) {
     char first = call->argv[0].data[0];
     return first == 'p' || first == 'P' ? KW_SENTINEL_PATTERN : KW_SENTINEL_CHANNEL;
@@ -85,7 +78,7 @@ static void run_subscribe(struct call *call) {
         return;
     }
     for (size_t i = 0; i < count; i++) {
-        if (!contains(&client->topics[kind], topics[i])) kw_args_add(&client->topics[kind], &topics[i], 1);
+        if (!kw_args_contain(&client->topics[kind], topics[i])) kw_args_add(&client->topics[kind], &topics[i], 1);
         confirm(client, kind == KW_SENTINEL_PATTERN ? "psubscribe" : "subscribe", &topics[i]);
     }
 }
@@ -126,7 +119,7 @@ void kw_sentinel_publish(struct kw_sentinel_client *client, const char *channel,
     va_start(values, format);
     kw_str_vprintf(&text, format, values);
     va_end(values);
-    if (contains(&client->topics[KW_SENTINEL_CHANNEL], kw_arg_of(channel))) {
+    if (kw_args_contain(&client->topics[KW_SENTINEL_CHANNEL], kw_arg_of(channel))) {
         kw_str_resp_push(&client->out, client->resp, 3);
         kw_str_resp_text(&client->out, "message");
         kw_str_resp_named_text(&client->out, channel, text.data);

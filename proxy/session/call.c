@@ -89,13 +89,15 @@ bool kw_command_count_arg(struct kw_command_call *call, size_t at, size_t *count
     return true;
 }
 
-void kw_command_too_many_args(struct kw_command_call *call) {
+bool kw_command_too_many_args(struct kw_command_call *call, size_t max_argc) {
+    if (call->argc <= max_argc) return false;
     const struct kw_arg *given = &call->argv[1];
     char container[16] = "";
     for (size_t i = 0; i < call->argv[0].len && i < sizeof(container) - 1; i++)
         container[i] = (char)toupper((unsigned char)call->argv[0].data[i]);
     kw_str_resp_error(call->out, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try %s HELP.",
                       (int)given->len, given->data, container);
+    return true;
 }
 
 /* Returns true if the nodes' server version also accepts this command outside cluster mode. */

@@ -78,8 +78,8 @@ void kw_command_broadcast_same(struct kw_command_call *call, const struct kw_bro
  */
 bool kw_command_count_arg(struct kw_command_call *call, size_t at, size_t *count);
 
-/* Writes Redis's error for a subcommand that has more arguments than it accepts, although its arity allows them. */
-void kw_command_too_many_args(struct kw_command_call *call);
+/* Returns true, and writes Redis's error, if a subcommand has more words than it accepts. Its arity allows them. */
+bool kw_command_too_many_args(struct kw_command_call *call, size_t max_argc);
 
 /* Returns true, and writes `error`, if the command is for cluster clients and this client is not one. */
 bool kw_cluster_rejects(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);

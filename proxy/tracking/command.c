@@ -29,22 +29,20 @@ static void args_deinit(struct tracking_args *args) {
     kw_str_deinit(&args->error);
 }
 
-/* Parses the option at argv[*i]. Returns false and writes args->error if it is invalid. */
-static bool parse_option(struct kw_command_call *call, struct tracking_args *args, size_t *i) {
+/* Parses the option at argv[*i]. Writes args->error if it is invalid. */
+static void parse_option(struct kw_command_call *call, struct tracking_args *args, size_t *i) {
     struct kw_tracking_options *options = &args->options;
     const struct kw_arg *arg = &call->argv[*i];
     bool more = *i + 1 < call->argc;
+    long long id;
     if (kw_arg_is(arg, "redirect") && more) {
-        long long id;
         if (options->redirect) {
             kw_str_resp_error(&args->error, "ERR A client can only redirect to a single other client");
-            return false;
-        }
-        if (!kw_arg_int(&call->argv[++*i], &id)) {
+        } else if (!kw_arg_int(&call->argv[++*i], &id)) {
             kw_str_resp_error(&args->error, "ERR value is not an integer or out of range");
-            return false;
+        } else {
+            options->redirect = id ? (uint64_t)id : UINT64_MAX; /* no client has ID 0 */
         }
-        options->redirect = id ? (uint64_t)id : UINT64_MAX; /* no client has ID 0 */
     } else if (kw_arg_is(arg, "bcast")) {
         options->bcast = true;
     } else if (kw_arg_is(arg, "optin")) {
@@ -57,9 +55,7 @@ static bool parse_option(struct kw_command_call *call, struct tracking_args *arg
         kw_args_add(&options->prefixes, &call->argv[++*i], 1);
     } else {
         kw_str_resp_error(&args->error, "ERR syntax error");
-        return false;
     }
-    return true;
 }
 
 /* Returns a stored prefix in the form that the client sent. */
@@ -206,7 +202,7 @@ void kw_cmd_client_tracking(struct kw_command_call *call) {
     struct tracking_args args = {.action = ACTION_INVALID};
     if (kw_arg_is(&call->argv[2], "on")) args.action = ACTION_ON;
     if (kw_arg_is(&call->argv[2], "off")) args.action = ACTION_OFF;
-    for (size_t i = 3; i < call->argc && parse_option(call, &args, &i); i++) continue;
+    for (size_t i = 3; i < call->argc && !args.error.len; i++) parse_option(call, &args, &i);
     if (args.options.redirect) {
         find_target(call, &args); /* takes ownership of the contents of `args` */
         return;

@@ -326,8 +326,7 @@ static void finish_reads(struct kw_tracker *tracker, const struct kw_request *re
     }
     if (req->frame.rest.bytes) {
         kw_str_append(&whole, at.rest.data, at.rest.len);
-        for (const struct kw_seg *seg = req->frame.rest.head; seg; seg = seg->next)
-            kw_str_append(&whole, seg->chunk->data + seg->off, seg->len);
+        kw_outq_append_to(&req->frame.rest, 0, &whole);
         at.rest = (struct kw_arg){whole.data, whole.len};
     }
     while (next_command(&at)) {
