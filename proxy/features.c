@@ -1,7 +1,7 @@
 /* Plugs the features into the request path (core/features.h), and orders those that share an event. */
 #include "proxy/core/features.h"
 
-#include "proxy/acl/permissions_and_quotas.h"
+#include "proxy/acl/access.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/commands.h"
 #include "proxy/commands/monitor.h"

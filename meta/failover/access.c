@@ -1,5 +1,5 @@
 /*
- * Decides what the service may do, given the access that the Redis nodes grant it (permissions_and_quotas.h), and
+ * Decides what the service may do, given the access that the Redis nodes grant it (permission_check.h), and
  * describes what is missing.
  *
  * A shard is "delegated" if one of its nodes denies a command that a safe failover needs. The service then starts no

@@ -13,7 +13,7 @@
 #include "cluster/acl/category.h"
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"
-#include "proxy/acl/permissions_and_quotas.h"
+#include "proxy/acl/access.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

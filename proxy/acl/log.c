@@ -14,7 +14,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/warning.h"
-#include "proxy/acl/permissions_and_quotas.h"
+#include "proxy/acl/access.h"
 #include "proxy/clients/fields.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

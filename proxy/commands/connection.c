@@ -1,9 +1,9 @@
-/* Connection commands: PING, ECHO, AUTH, HELLO, SELECT, RESET, QUIT, TIME, CLIENT SETNAME and CLIENT SETINFO. */
+/* Connection commands: PING, ECHO, HELLO, SELECT, RESET, QUIT, TIME, CLIENT SETNAME and CLIENT SETINFO. */
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/server_dialect.h"
-#include "proxy/acl/permissions_and_quotas.h"
+#include "proxy/acl/access.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -46,25 +46,6 @@ void kw_cmd_select(struct kw_command_call *call) {
     if (!kw_database_number(call->session, &call->argv[1], &database, call->out)) return;
     kw_session_select(call->session, database);
     kw_str_resp_simple(call->out, "OK");
-}
-
-void kw_cmd_auth(struct kw_command_call *call) {
-    static const struct kw_arg default_name = {KW_DEFAULT_USER, sizeof(KW_DEFAULT_USER) - 1};
-    const struct kw_users *users = call->session->worker->users;
-    const struct kw_user *default_user = users->default_user;
-    if (call->argc > 3) {
-        kw_str_resp_error(call->out, "ERR syntax error");
-        return;
-    }
-    if (call->argc == 2 && default_user->nopass && (default_user->enabled || users->state == KW_USERS_FINAL)) {
-        kw_str_resp_error(call->out, "ERR AUTH <password> called without any password configured for the default user. "
-                                     "Are you sure your configuration is correct?");
-        return;
-    }
-    const struct kw_arg *user = call->argc == 3 ? &call->argv[1] : &default_name;
-    if (kw_access_login(call->session, call->argv, user, &call->argv[call->argc - 1], call->out)) {
-        kw_str_resp_simple(call->out, "OK");
-    }
 }
 
 static void set_text(char **field, const struct kw_arg *value) {

@@ -16,7 +16,7 @@
 #include "lua/client_scripts/key_analysis.h"
 #include "lua/registry/calls.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/acl/permissions_and_quotas.h"
+#include "proxy/acl/access.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"

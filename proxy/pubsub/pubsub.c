@@ -12,7 +12,6 @@
 #include "base/glob.h"
 #include "base/str.h"
 #include "cluster/acl/check.h"
-#include "proxy/core/leader_client.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -648,8 +647,7 @@ static void publish_to_topic(struct kw_pubsub *pubsub, enum kw_topic_kind kind, 
     kw_str_deinit(&frame);
 }
 
-/* Delivers a message that the proxy generated to this worker's subscribers of the channel. */
-static void publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text) {
+void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text) {
     struct kw_pubsub *pubsub = worker->pubsub;
     const struct kw_table *patterns = &pubsub->topics[KW_TOPIC_PATTERN];
     struct kw_args matching = {0};
@@ -662,30 +660,4 @@ static void publish_local(struct kw_worker *worker, const struct kw_arg *channel
     for (size_t i = 0; i < matching.argc; i++)
         publish_to_topic(pubsub, KW_TOPIC_PATTERN, &matching.argv[i], channel, text);
     kw_args_deinit(&matching);
-}
-
-/* ---- Lock events */
-
-/*
- * Delivers lock events to clients that subscribe to __lock__:NAME or a pattern with that prefix. The metadata leader
- * pushes them to each worker that has had such a subscriber. They never pass through a Redis node.
- */
-
-static const char lock_prefix[] = "__lock__:";
-
-static void on_lock_event(void *ctx, const struct kw_arg *name, const struct kw_arg *text) {
-    struct kw_worker *worker = ctx;
-    struct kw_str channel = {0};
-    kw_str_append(&channel, lock_prefix, sizeof(lock_prefix) - 1);
-    kw_str_append(&channel, name->data, name->len);
-    publish_local(worker, &(struct kw_arg){channel.data, channel.len}, text);
-    kw_str_deinit(&channel);
-}
-
-void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count) {
-    for (size_t i = 0; i < count; i++) {
-        if (!kw_starts_with(names[i].data, names[i].len, lock_prefix)) continue;
-        if (kw_worker_leader(worker)) kw_leader_subscribe(worker->leader, on_lock_event, worker);
-        return;
-    }
 }

@@ -238,6 +238,8 @@ void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame);
 int kw_pubsub_append_tail(struct kw_outq *to, struct kw_pool *pool, const struct kw_outq *frame, size_t skip);
 /* Delivers a notification to the subscribers whose own channel or pattern matches it. */
 void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *notification);
+/* Delivers a message that the proxy generated to this worker's subscribers of the channel. */
+void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text);
 /* Counts one node command as finished. The last one completes the UNSUBSCRIBE. */
 void kw_pubsub_unsubscribing_step(struct kw_unsubscribing *unsubscribing);
 /* Replies to the clients that were waiting for the topic to become ready. */

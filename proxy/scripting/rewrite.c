@@ -16,7 +16,7 @@
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/acl/permissions_and_quotas.h"
+#include "proxy/acl/access.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -73,7 +73,7 @@ struct kw_session {
     uint16_t last_command;              /* command ID + 1; 0: none yet */
     bool authenticated : 1;
     bool ever_authenticated : 1;  /* stays set after RESET; until then, backpressure.c allows only small buffers */
-    bool checked : 1;             /* its user has restrictions or quotas; see acl/permissions_and_quotas.h */
+    bool checked : 1;             /* its user has restrictions or quotas; see acl/access.h */
     bool permissions_changed : 1; /* since MULTI */
     bool paused : 1;              /* not reading */
     bool wait_unpause : 1;        /* the next command waits for CLIENT PAUSE to end */

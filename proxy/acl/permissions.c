@@ -1,5 +1,5 @@
-/* Checks permissions, quotas and logins. The errors match Redis, except LIMIT, which is specific to Keyway. */
-#include "proxy/acl/permissions_and_quotas.h"
+/* Checks a command against its user's ACL rules, and then against the rate limits. The NOPERM errors match Redis. */
+#include "proxy/acl/access.h"
 
 #include <string.h>
 #include <strings.h>
@@ -14,8 +14,6 @@
 #include "proxy/request/reply_names.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
-
-/* ---- permissions */
 
 static void reject(struct kw_session *session, const struct kw_verdict *verdict, bool queued, struct kw_str *error) {
     static const char *const queued_reasons[] = {
@@ -102,35 +100,6 @@ static bool manages_users(const struct kw_user *user) {
     return !kw_user_check(user, 0, cmd, setuser, KW_ARRAY_LEN(setuser)).denial;
 }
 
-/* ---- limits */
-
-/*
- * Returns true for commands that change connection state. They are counted but never throttled: later pipelined
- * commands could pass the limit and then run outside their transaction, or in the wrong database.
- */
-static bool sets_state(const struct kw_command *cmd) {
-    enum kw_handler handler = cmd->serving->handler;
-    return cmd->acl_categories & KW_ACL_TRANSACTION || cmd->flags & KW_CMD_NO_AUTH || handler == KW_HANDLER_select ||
-           handler == KW_HANDLER_client_reply || handler == KW_HANDLER_client_caching;
-}
-
-static uint64_t wait_ms(struct kw_session *session, enum kw_quota_kind kind) {
-    const struct kw_user *user = session->user;
-    return user->limits[kind] ? kw_quota_wait_ms(user->quota, kind, kw_worker_now_us(session->worker)) : 0;
-}
-
-static bool check_quota(struct kw_session *session, enum kw_quota_kind kind, struct kw_str *error) {
-    unsigned long long ms = wait_ms(session, kind), limit = session->user->limits[kind];
-    if (!ms) return true;
-    session->worker->stats.limits_denied++;
-    kw_str_resp_error(error,
-                      "LIMIT User '%s' exceeded %s=%llu per second. The command did not run. Try again in %llums.",
-                      session->user->name, kw_quota_names[kind], limit, ms);
-    if (!session->pipeline.reply_off && !session->pipeline.reply_skip)
-        kw_session_cold(session)->free_bytes += error->len;
-    return false;
-}
-
 /* Returns true if the command has an effect even while the workers have no topology. */
 static bool acts_without_shards(const struct kw_session *session, const struct kw_command *cmd,
                                 const struct kw_arg *argv, size_t argc) {
@@ -159,54 +128,10 @@ bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, 
         kw_str_resp_error(error, "NOQUORUM" KW_USERS_UNKNOWN);
         return false;
     }
-    return sets_state(cmd) ||
-           (check_quota(session, KW_QUOTA_REQUESTS, error) && check_quota(session, KW_QUOTA_BYTES, error));
+    return kw_rate_limit_allows(session, cmd, error);
 }
 
-/* With max-bytes, the size of the complete command must be known. */
 bool kw_access_allows_stream(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                              size_t argc, size_t received) {
-    return !session->user->limits[KW_QUOTA_BYTES] && !wait_ms(session, KW_QUOTA_REQUESTS) &&
-           kw_user_allows_early(session->user, cmd, argv, argc, received);
-}
-
-/* ---- logins */
-
-static void write_connection_limit_error(struct kw_session *session, const struct kw_user *user, struct kw_str *error) {
-    session->worker->stats.limits_denied++;
-    kw_str_resp_error(error, "LIMIT User '%s' has reached max-connections=%llu. Close a connection or raise the limit.",
-                      user->name, (unsigned long long)user->limits[KW_QUOTA_CONNECTIONS]);
-}
-
-/* Returns true if the login cannot be decided until the users are loaded from the metadata service. */
-static bool is_unknown(const struct kw_session *session, const struct kw_user *user) {
-    return session->worker->users->state != KW_USERS_FINAL && (!user || !user->enabled);
-}
-
-bool kw_access_login_default(struct kw_session *session, struct kw_str *error) {
-    enum kw_login_result result = kw_session_login_default(session);
-    if (result == KW_LOGIN_FULL) {
-        const struct kw_user *certified = kw_session_certified_user(session);
-        write_connection_limit_error(session, certified ? certified : session->user, error);
-    } else if (result == KW_LOGIN_WRONG) {
-        kw_str_resp_error(error, is_unknown(session, session->user) ? "LOADING" KW_USERS_UNKNOWN
-                                                                    : "NOAUTH Authentication required.");
-    }
-    return result == KW_LOGIN_DONE;
-}
-
-bool kw_access_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name,
-                     const struct kw_arg *password, struct kw_str *error) {
-    const struct kw_user *user = kw_users_find(session->worker->users, name);
-    enum kw_login_result result = kw_session_login(session, name, password);
-    if (result == KW_LOGIN_DONE) return true;
-    if (result == KW_LOGIN_FULL) {
-        write_connection_limit_error(session, user, error);
-    } else if (is_unknown(session, user)) {
-        kw_str_resp_error(error, "LOADING" KW_USERS_UNKNOWN);
-    } else {
-        kw_acl_log_login(session, command, name);
-        kw_str_resp_error(error, "WRONGPASS invalid username-password pair or user is disabled.");
-    }
-    return false;
+    return kw_rate_limit_allows_stream(session) && kw_user_allows_early(session->user, cmd, argv, argc, received);
 }

@@ -2,8 +2,8 @@
  * Enforces a user's ACL permissions and quotas, and handles logins. Only sessions marked `checked` need these checks.
  * They see the arguments as the client sent them, before key mapping and planning. Call on the worker's thread.
  */
-#ifndef KW_PROXY_ACL_PERMISSIONS_AND_QUOTAS_H
-#define KW_PROXY_ACL_PERMISSIONS_AND_QUOTAS_H
+#ifndef KW_PROXY_ACL_ACCESS_H
+#define KW_PROXY_ACL_ACCESS_H
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -15,6 +15,8 @@ struct kw_session;
 /* Error text, without its code, for clients that are rejected while the users are not final. */
 #define KW_USERS_UNKNOWN                                                                                               \
     " Keyway has not loaded the users from the metadata service yet. The command did not run. Try again."
+
+/* ---- permissions.c */
 
 /* Returns true if the command may run now. Otherwise, writes `error` and records any denial in ACL LOG. */
 bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
@@ -29,6 +31,16 @@ bool kw_access_allows_stream(struct kw_session *session, const struct kw_command
  * Returns false and writes `error` if the command is now denied.
  */
 bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, size_t argc, struct kw_str *error);
+
+/* ---- rate_limits.c */
+
+/* These are the parts of kw_access_allows() and kw_access_allows_stream() that check the rate limits. */
+bool kw_rate_limit_allows(struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
+bool kw_rate_limit_allows_stream(struct kw_session *session);
+/* Counts a login that max-connections has denied, and writes `error`. */
+void kw_connection_limit_reject(struct kw_session *session, const struct kw_user *user, struct kw_str *error);
+
+/* ---- auth.c */
 
 /*
  * Logs in an unauthenticated client if the default user needs no password. Otherwise, returns false and writes `error`.
