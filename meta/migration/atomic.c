@@ -35,7 +35,7 @@ enum {
     TARGET_PERMIT_MS = 1000, /* longer, so that a handover that has begun can finish */
 };
 
-/* The reply of KW_SCRIPT_ATOMIC. */
+/* The reply of atomic.lua. */
 enum { JOB_STATE, JOB_PEER, JOB_PROBLEM, JOB_MOVED, JOB_BUSY, JOB_ABLE, JOB_NODES, JOB_INFO, JOB_FIELDS };
 
 static const char unreachable_reason[] = "a primary is unreachable";
@@ -57,17 +57,18 @@ static void append_ranges(struct kw_node_command *call, const struct kw_slot_set
     }
 }
 
-static void build_action(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
-                         const char *action) {
+static struct kw_node_command build_action(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                           const char *action) {
     bool is_source = peer == &mig->from;
-    kw_migration_start_script(mig, peer, call, KW_SCRIPT_ATOMIC);
-    kw_node_command_text(call, is_source ? "source" : "target");
-    kw_node_command_text(call, action);
-    kw_node_command_text(call, is_source ? mig->to.id : mig->from.id);
-    kw_node_command_number(call, is_source ? SOURCE_PERMIT_MS : TARGET_PERMIT_MS);
-    kw_node_command_number(call, mig->atomic_state.window.replicas);
-    kw_node_command_number(call, mig->op.window_id);
-    append_ranges(call, &mig->op.window);
+    struct kw_node_command call = kw_migration_script(mig, peer, kw_lua_migration_atomic, 0);
+    kw_node_command_text(&call, is_source ? "source" : "target");
+    kw_node_command_text(&call, action);
+    kw_node_command_text(&call, is_source ? mig->to.id : mig->from.id);
+    kw_node_command_number(&call, is_source ? SOURCE_PERMIT_MS : TARGET_PERMIT_MS);
+    kw_node_command_number(&call, mig->atomic_state.window.replicas);
+    kw_node_command_number(&call, mig->op.window_id);
+    append_ranges(&call, &mig->op.window);
+    return call;
 }
 
 /* Returns false, and fails the step, if the node is no longer known. */
@@ -76,37 +77,26 @@ static bool may_send(struct kw_migration *mig, const struct kw_migration_peer *p
     return kw_migration_can_continue(mig, peer);
 }
 
-/* Sends an action of KW_SCRIPT_ATOMIC. */
+/* Sends an action of atomic.lua. */
 static void send_action(struct kw_migration *mig, struct kw_migration_peer *peer, const char *action,
-                        kw_control_link_reply_fn *fn) {
-    struct kw_node_command call = {0};
+                        kw_migration_reply_fn *fn) {
     if (!may_send(mig, peer)) return;
-    build_action(mig, peer, &call, action);
+    struct kw_node_command call = build_action(mig, peer, action);
     kw_migration_send_call(mig, peer, &call, fn);
 }
 
 /* Deletes the window's keys. The node must neither own the window nor have a job, and another node must own it. */
-static void purge(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn) {
-    struct kw_node_command call = {0};
+static void purge(struct kw_migration *mig, struct kw_migration_peer *peer, kw_migration_reply_fn *fn) {
     if (!may_send(mig, peer)) return;
-    kw_migration_start_script(mig, peer, &call, KW_SCRIPT_PURGE);
+    struct kw_node_command call = kw_migration_script(mig, peer, kw_lua_migration_purge, 0);
     append_ranges(&call, &mig->op.window);
     kw_migration_send_call(mig, peer, &call, fn);
 }
 
 /* A node that a failover has promoted may lack the module, so errors do not count. */
-static void on_any_reply(void *ctx, const redisReply *reply) {
-    kw_migration_reply_done(ctx, reply != NULL);
-}
-
 static void end_guards(struct kw_migration *mig) {
-    if (may_send(mig, &mig->from)) kw_migration_command(mig, &mig->from, on_any_reply, "KW.HANDOVER END");
-    if (may_send(mig, &mig->to)) kw_migration_command(mig, &mig->to, on_any_reply, "KW.HANDOVER END");
-}
-
-static const char *field_text(const redisReply *reply, unsigned field) {
-    const char *text = kw_redis_text(reply->element[field]);
-    return text ? text : "";
+    if (may_send(mig, &mig->from)) kw_migration_command(mig, &mig->from, kw_migration_ignore_error, "KW.HANDOVER END");
+    if (may_send(mig, &mig->to)) kw_migration_command(mig, &mig->to, kw_migration_ignore_error, "KW.HANDOVER END");
 }
 
 /* Returns false if the reply is invalid or not from a primary. */
@@ -114,7 +104,8 @@ static bool parse_report(struct kw_atomic_report *report, const redisReply *repl
     static const char *const states[KW_JOB_STATES] = {"none", "running", "committed", "failed"};
     struct kw_node_info info;
     if (!kw_redis_is(reply, REDIS_REPLY_ARRAY) || reply->elements != JOB_FIELDS) return false;
-    const char *nodes = field_text(reply, JOB_NODES), *info_text = field_text(reply, JOB_INFO);
+    const char *nodes = kw_redis_string(reply->element[JOB_NODES]),
+               *info_text = kw_redis_string(reply->element[JOB_INFO]);
     if (!kw_node_info_parse(&info, info_text, strlen(info_text)) || kw_node_info_is_replica(&info)) return false;
     struct kw_topo_view *view = kw_migration_parse_view(reply->element[JOB_NODES]);
     if (!view) return false;
@@ -137,7 +128,7 @@ static bool parse_report(struct kw_atomic_report *report, const redisReply *repl
         if (kw_redis_text_is(reply->element[JOB_STATE], states[state])) report->state = (enum kw_atomic_job_state)state;
     }
     snprintf(report->owner, sizeof(report->owner), "%s", owner ? owner : "");
-    snprintf(report->peer, sizeof(report->peer), "%s", field_text(reply, JOB_PEER));
+    snprintf(report->peer, sizeof(report->peer), "%s", kw_redis_string(reply->element[JOB_PEER]));
     memcpy(report->replid, info.replid, sizeof(report->replid));
     kw_topo_view_free(view);
     return true;
@@ -151,13 +142,13 @@ static bool read_report(struct kw_migration *mig, const redisReply *reply) {
         mig->op.step != KW_MIGRATION_ATOMIC || !parse_report(report, reply, kw_slot_set_next(&mig->op.window, 0)))
         return false;
     if (report == &window->source) {
-        const char *info = field_text(reply, JOB_INFO);
+        const char *info = kw_redis_string(reply->element[JOB_INFO]);
         window->deleted_on =
             kw_node_info_replicas_at((struct kw_arg){info, strlen(info)}, (uint64_t)window->deletion.offset);
     }
     bool has_failed = report->state == (kw_migration_is_valkey(mig, mig->replying) ? KW_JOB_NONE : KW_JOB_FAILED);
     if (has_failed && window->started && !window->problem[0])
-        snprintf(window->problem, sizeof(window->problem), "%s", field_text(reply, JOB_PROBLEM));
+        snprintf(window->problem, sizeof(window->problem), "%s", kw_redis_string(reply->element[JOB_PROBLEM]));
     return mig->step_ok;
 }
 
@@ -168,10 +159,6 @@ static enum kw_migration_fallback obstacle_of(const struct kw_atomic_report *rep
 /* Keeps the first reason. */
 static void fall_back(struct kw_migration *mig, enum kw_migration_fallback reason) {
     if (!mig->fallback) mig->fallback = reason;
-}
-
-static void on_report(void *ctx, const redisReply *reply) {
-    kw_migration_reply_done(ctx, read_report(ctx, reply));
 }
 
 /*
@@ -198,39 +185,29 @@ static const char *find_code(const struct kw_str *list, const char *name) {
     return NULL;
 }
 
-static const char *library_field(const redisReply *library, const char *field) {
-    const char *text = kw_redis_text(kw_redis_map_get(library, field));
-    return text ? text : "";
-}
-
 static void read_list(struct kw_str *list, const redisReply *reply) {
     kw_str_clear(list);
     for (size_t i = 0; reply && i < reply->elements; i++) {
-        const char *name = library_field(reply->element[i], "library_name");
-        const char *code = library_field(reply->element[i], "library_code");
+        const char *name = kw_redis_map_string(reply->element[i], "library_name");
+        const char *code = kw_redis_map_string(reply->element[i], "library_code");
         kw_str_append(list, name, strlen(name) + 1);
         kw_str_append(list, code, strlen(code) + 1);
     }
 }
 
-static void query_libraries(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn) {
-    kw_migration_command(mig, peer, fn, "FUNCTION LIST WITHCODE");
-}
-
 /* ---- libraries for a new shard */
 
 /* Errors do not count: the nodes may deny FUNCTION, and a proxy also copies the libraries that a call misses. */
-static void on_dump(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_dump(struct kw_migration *mig, const redisReply *reply) {
     struct kw_node_command call = {0};
     if (kw_redis_is(reply, REDIS_REPLY_STRING) && may_send(mig, &mig->to)) {
         kw_node_command_text(&call, "FUNCTION");
         kw_node_command_text(&call, "RESTORE");
         kw_node_command_arg(&call, reply->str, reply->len);
         kw_node_command_text(&call, "FLUSH");
-        kw_migration_send_call(mig, &mig->to, &call, on_any_reply);
+        kw_migration_send_call(mig, &mig->to, &call, kw_migration_ignore_error);
     }
-    kw_migration_reply_done(mig, reply != NULL);
+    return reply != NULL;
 }
 
 void kw_migration_copy_libraries(struct kw_migration *mig) {
@@ -241,37 +218,37 @@ void kw_migration_copy_libraries(struct kw_migration *mig) {
 
 /* ---- libraries before the job */
 
-static void on_target_before(void *ctx, const redisReply *reply) {
+static bool on_target_before(struct kw_migration *mig, const redisReply *reply) {
     static struct kw_log_limit limit;
-    struct kw_migration *mig = ctx;
     if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) fall_back(mig, KW_FALLBACK_UNABLE);
     for (size_t i = 0; reply && !mig->fallback && i < reply->elements; i++) {
-        const char *name = library_field(reply->element[i], "library_name");
+        const char *name = kw_redis_map_string(reply->element[i], "library_name");
         const char *code = find_code(&mig->atomic_state.libraries, name);
         if (!code || kw_library_is_internal(name)) continue;
-        if (strcmp(code, library_field(reply->element[i], "library_code")) == 0) continue;
+        if (strcmp(code, kw_redis_map_string(reply->element[i], "library_code")) == 0) continue;
         fall_back(mig, KW_FALLBACK_LIBRARY);
         kw_log_limited(&limit, KW_LOG_NOTICE,
                        "migration: The shards have different versions of function library '%.60s', so keys are "
                        "migrated individually. Load it again with FUNCTION LOAD REPLACE.",
                        name);
     }
-    kw_migration_reply_done(mig, reply != NULL);
+    return reply != NULL;
 }
 
-static void on_source_before(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_source_before(struct kw_migration *mig, const redisReply *reply) {
     bool ok = reply && kw_migration_can_continue(mig, &mig->to);
     if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) fall_back(mig, KW_FALLBACK_UNABLE);
     read_list(&mig->atomic_state.libraries, reply);
-    if (ok && mig->atomic_state.libraries.len) query_libraries(mig, &mig->to, on_target_before);
-    kw_migration_reply_done(mig, ok);
+    if (ok && mig->atomic_state.libraries.len)
+        kw_migration_command(mig, &mig->to, on_target_before, "FUNCTION LIST WITHCODE");
+    return ok;
 }
 
 /* Falls back if a job would overwrite a function library on the target with different code. */
 static void compare_libraries(struct kw_migration *mig) {
     kw_str_clear(&mig->atomic_state.libraries);
-    if (!kw_migration_is_valkey(mig, &mig->from)) query_libraries(mig, &mig->from, on_source_before);
+    if (!kw_migration_is_valkey(mig, &mig->from))
+        kw_migration_command(mig, &mig->from, on_source_before, "FUNCTION LIST WITHCODE");
 }
 
 /* ---- libraries after the job */
@@ -283,34 +260,33 @@ static void repair_library(struct kw_migration *mig, const char *name, const cha
     kw_node_command_text(&call, code ? "LOAD" : "DELETE");
     if (code) kw_node_command_text(&call, "REPLACE");
     kw_node_command_text(&call, code ? code : name);
-    kw_migration_send_call(mig, &mig->to, &call, kw_migration_expect_success);
+    kw_migration_send_call(mig, &mig->to, &call, kw_migration_check_reply);
 }
 
-static void on_target_after(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_target_after(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->to);
     for (size_t i = 0; ok && i < reply->elements; i++) {
-        const char *name = library_field(reply->element[i], "library_name");
+        const char *name = kw_redis_map_string(reply->element[i], "library_name");
         const char *before = find_code(&mig->atomic_state.libraries, name);
         const char *latest = find_code(&mig->atomic_state.latest, name);
         bool changed = before && (!latest || strcmp(latest, before) != 0);
-        if (changed && strcmp(before, library_field(reply->element[i], "library_code")) == 0)
+        if (changed && strcmp(before, kw_redis_map_string(reply->element[i], "library_code")) == 0)
             repair_library(mig, name, latest);
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
-static void on_source_after(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_source_after(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->to);
     read_list(&mig->atomic_state.latest, reply);
-    if (ok) query_libraries(mig, &mig->to, on_target_after);
-    kw_migration_reply_done(mig, ok);
+    if (ok) kw_migration_command(mig, &mig->to, on_target_after, "FUNCTION LIST WITHCODE");
+    return ok;
 }
 
 /* Repeats changes to the libraries that the job's snapshot has undone on the target. */
 static void repair_libraries(struct kw_migration *mig) {
-    if (mig->atomic_state.libraries.len) query_libraries(mig, &mig->from, on_source_after);
+    if (mig->atomic_state.libraries.len)
+        kw_migration_command(mig, &mig->from, on_source_after, "FUNCTION LIST WITHCODE");
 }
 
 /* ---- choosing atomic migration */
@@ -332,27 +308,24 @@ static bool servers_support_it(const struct kw_migration *mig) {
 void kw_atomic_keep_imports(struct kw_migration *mig) {
     const struct kw_node_info *info = &kw_migration_probe(mig, &mig->to)->info;
     if (info->has_module && !info->valkey[0] && kw_release_migrates_atomically(info))
-        kw_migration_command(mig, &mig->to, kw_migration_expect_success, "KW.IMPORT KEEP");
+        kw_migration_command(mig, &mig->to, kw_migration_check_reply, "KW.IMPORT KEEP");
 }
 
-static void on_ability(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_ability(struct kw_migration *mig, const redisReply *reply) {
     struct kw_atomic_report report;
     bool parsed = parse_report(&report, reply, KW_SLOT_COUNT), denied = kw_redis_is_error(reply, "NOPERM");
     fall_back(mig, parsed ? obstacle_of(&report) : KW_FALLBACK_UNABLE);
-    kw_migration_reply_done(mig, denied || kw_migration_check_reply(mig, reply));
+    return denied || kw_migration_check_reply(mig, reply);
 }
 
-static void on_subscribers(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_subscribers(struct kw_migration *mig, const redisReply *reply) {
     mig->atomic_state.subscribed = reply && reply->elements == 2 && reply->element[1]->integer > 0;
-    kw_migration_reply_done(mig, reply != NULL);
+    return reply != NULL;
 }
 
-static void on_event_classes(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_event_classes(struct kw_migration *mig, const redisReply *reply) {
     mig->atomic_state.subscribed &= reply && reply->elements == 2 && reply->element[1]->len > 0;
-    kw_migration_reply_done(mig, reply != NULL);
+    return reply != NULL;
 }
 
 /* The target emits notifications for the imported writes, which the proxies must filter. */
@@ -441,19 +414,18 @@ static void count_failure(struct kw_migration *mig) {
     if (!is_last) mig->progress.quiet_ms = kw_clock_ms() + ((uint64_t)BACKOFF_MS << state->failures);
 }
 
-static void on_source_canceled(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_source_canceled(struct kw_migration *mig, const redisReply *reply) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
     bool ok = read_report(mig, reply);
     if (ok && window->source.state == KW_JOB_NONE && window->target.state == KW_JOB_NONE &&
         (window->source.owns || has_third_owner(mig))) {
         if (!is_interrupted(mig)) count_failure(mig);
         /* A replica that was promoted during the handover has kept the keys. */
-        if (window->source.owns) purge(mig, &mig->to, kw_migration_expect_success);
+        if (window->source.owns) purge(mig, &mig->to, kw_migration_check_reply);
         end_guards(mig);
         mig->progress.atomic_failed = true;
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /*
@@ -469,12 +441,11 @@ static bool may_revoke(const struct kw_migration *mig) {
            window->source.highest_epoch >= window->target.highest_epoch;
 }
 
-static void on_target_canceled(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_target_canceled(struct kw_migration *mig, const redisReply *reply) {
     bool ok = read_report(mig, reply);
     if (ok && !mig->atomic_state.window.target.owns)
         send_action(mig, &mig->from, may_revoke(mig) ? "revoke" : "cancel", on_source_canceled);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /* The target goes first, because Redis would retry there, and because only the target knows the handover's outcome. */
@@ -486,32 +457,29 @@ static void cancel_job(struct kw_migration *mig, const char *problem) {
 
 /* Redis would restart the job with the source's successor and pause it, while POLL may still wait for the source. */
 void kw_atomic_on_failover(struct kw_migration *mig) {
-    struct kw_node_command call = {0};
     if (!mig->is_leader || mig->op.step != KW_MIGRATION_ATOMIC || !kw_migration_is_replaced(mig, &mig->from) ||
         !kw_migration_can_continue(mig, &mig->to))
         return;
-    build_action(mig, &mig->to, &call, "cancel");
+    struct kw_node_command call = build_action(mig, &mig->to, "cancel");
     (void)kw_node_command_send(&call, mig->to.link, NULL, NULL); /* POLL repeats it */
 }
 
 /* ---- starting, watching and finishing a job */
 
-static void on_started(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_started(struct kw_migration *mig, const redisReply *reply) {
     struct kw_atomic_window *window = &mig->atomic_state.window;
     bool ok = read_report(mig, reply);
     if (ok && !(mig->replying == &mig->from ? window->source : window->target).busy) {
         window->started = true;
-        snprintf(window->problem, sizeof(window->problem), "%s", field_text(reply, JOB_PROBLEM));
+        snprintf(window->problem, sizeof(window->problem), "%s", kw_redis_string(reply->element[JOB_PROBLEM]));
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
-static void on_guarded(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_guarded(struct kw_migration *mig, const redisReply *reply) {
     bool ok = read_report(mig, reply);
     if (ok) send_action(mig, mig->replying == &mig->from ? &mig->to : &mig->from, "start", on_started);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 static void start_job(struct kw_migration *mig) {
@@ -524,7 +492,7 @@ static void start_job(struct kw_migration *mig) {
         kw_migration_record_stall(mig, false, "the target primary has not heard who owns the slots");
     } else if (replicas_keep_up(mig) && !mig->failover) {
         bool is_valkey = kw_migration_is_valkey(mig, &mig->from);
-        if (is_valkey) purge(mig, &mig->to, kw_migration_expect_success); /* Redis does this by itself */
+        if (is_valkey) purge(mig, &mig->to, kw_migration_check_reply); /* Redis does this by itself */
         send_action(mig, is_valkey ? &mig->to : &mig->from, "permit", on_guarded);
     }
 }
@@ -542,8 +510,8 @@ static void supervise_job(struct kw_migration *mig) {
         cancel_job(mig, "the target primary is low on memory");
     } else if (replicas_keep_up(mig)) {
         mig->stall = (struct kw_migration_stall){0};
-        send_action(mig, &mig->to, "permit", on_report);
-        send_action(mig, &mig->from, "permit", on_report);
+        send_action(mig, &mig->to, "permit", read_report);
+        send_action(mig, &mig->from, "permit", read_report);
     }
 }
 
@@ -563,17 +531,16 @@ static void watch_job(struct kw_migration *mig) {
 }
 
 /* The source's replicas must know of the takeover before they lose the keys. */
-static void purge_source(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
+static void purge_source(struct kw_migration *mig, kw_migration_reply_fn *fn) {
     if (!may_send(mig, &mig->from)) return;
-    kw_migration_command(mig, &mig->from, on_any_reply, "KW.TAKEN %u", (unsigned)mig->op.window_id);
+    kw_migration_command(mig, &mig->from, kw_migration_ignore_error, "KW.TAKEN %u", (unsigned)mig->op.window_id);
     purge(mig, &mig->from, fn);
 }
 
-static void on_source_purged(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_source_purged(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply);
     if (ok) end_guards(mig);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /*
@@ -622,7 +589,7 @@ static void finish_job(struct kw_migration *mig) {
         purge_source(mig, on_source_purged); /* it heard of the takeover too late to delete its keys */
     } else {
         if (!window->source.moved && !window->source.owns)
-            purge_source(mig, kw_migration_expect_success); /* a successor may still have the keys */
+            purge_source(mig, kw_migration_check_reply); /* a successor may still have the keys */
         if (!is_deletion_replicated(mig)) return;
         end_guards(mig);
         repair_libraries(mig);
@@ -659,22 +626,20 @@ static bool is_orphaned(const struct kw_migration *mig) {
            knows_of_takeover(mig, mig->to.id);
 }
 
-static void on_bumped(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_bumped(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply);
     if (ok && may_send(mig, &mig->to)) kw_migration_claim_slots(mig);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /* The source's successor may have inherited the old claim. A target that loses to its epoch would delete the keys. */
 static void reclaim(struct kw_migration *mig) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
-    struct kw_node_command bump = {0};
     if (window->target.highest_epoch < window->source.highest_epoch) {
         kw_migration_record_stall(mig, false, "the target primary has not heard who owns the slots");
         return;
     }
-    kw_migration_start_script(mig, &mig->to, &bump, KW_SCRIPT_BUMP);
+    struct kw_node_command bump = kw_migration_script(mig, &mig->to, kw_lua_failover_bump_epoch, 0);
     kw_migration_send_call(mig, &mig->to, &bump, on_bumped);
 }
 
@@ -706,8 +671,8 @@ static void act_on_reports(struct kw_migration *mig) {
     }
     if (!source->received || !target->received || !target_has_lease) {
         kw_migration_record_stall(mig, false, source->state == KW_JOB_COMMITTED ? handover_reason : unreachable_reason);
-        if (source->state != KW_JOB_NONE) send_action(mig, &mig->from, "cancel", on_report);
-        if (target->state != KW_JOB_NONE) send_action(mig, &mig->to, "cancel", on_report);
+        if (source->state != KW_JOB_NONE) send_action(mig, &mig->from, "cancel", read_report);
+        if (target->state != KW_JOB_NONE) send_action(mig, &mig->to, "cancel", read_report);
     } else if (has_given_up(mig)) {
         finish_job(mig);
     } else if (source->state == KW_JOB_COMMITTED && !target->owns) {
@@ -721,11 +686,10 @@ static void act_on_reports(struct kw_migration *mig) {
     }
 }
 
-static void on_target_status(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_target_status(struct kw_migration *mig, const redisReply *reply) {
     bool ok = read_report(mig, reply);
     if (ok) act_on_reports(mig);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 static void query_target(struct kw_migration *mig) {
@@ -736,11 +700,10 @@ static void query_target(struct kw_migration *mig) {
     }
 }
 
-static void on_source_status(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_source_status(struct kw_migration *mig, const redisReply *reply) {
     bool ok = read_report(mig, reply);
     if (ok) query_target(mig);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 void kw_atomic_poll(struct kw_migration *mig) {

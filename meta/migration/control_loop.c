@@ -218,10 +218,6 @@ static void execute_step(struct kw_migration *mig, const struct kw_migration_nex
     }
 }
 
-static bool is_full(const struct kw_probe *probe) {
-    return probe && kw_migration_is_full(&probe->info);
-}
-
 static bool target_owns(const struct kw_migration *mig) {
     const struct kw_map *map = kw_migration_map(mig);
     int target = kw_map_find(map, mig->to.id);
@@ -288,7 +284,8 @@ static void plan_affinity(struct kw_migration *mig) {
     kw_migration_op_deinit(&op);
 }
 
-static void evaluate(struct kw_migration *mig) {
+static void evaluate(uv_timer_t *timer) {
+    struct kw_migration *mig = timer->data;
     mig->sending.awaits_target = false;
     if (!mig->is_leader || mig->busy || mig->task.closing) return;
     const struct kw_migration_op *op = mig->op_version ? &mig->op : NULL;
@@ -300,15 +297,16 @@ static void evaluate(struct kw_migration *mig) {
     connect_peer(mig, &mig->to, runs ? op->transfers[0].to : NULL);
     set_link_limits(mig, &mig->from);
     set_link_limits(mig, &mig->to);
+    const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
     struct kw_migration_input world = {
         .now_ms = kw_clock_ms(),
         .op = op,
         .nodes_known = mig->from.link && mig->to.link,
         .source_up = is_up(mig, &mig->from),
         .target_up = is_up(mig, &mig->to),
-        .target_full = is_full(kw_migration_probe(mig, &mig->to)),
+        .target_full = target && kw_migration_is_full(&target->info),
         .target_lacks_module = kw_failover_lacks_module(mig->options.failover, mig->to.id),
-        .families_pending = kw_families_delay_slots(kw_migration_state(mig), kw_migration_probe(mig, &mig->to)),
+        .families_pending = kw_families_delay_slots(kw_migration_state(mig), target),
         .formats_differ = runs && op->step == KW_MIGRATION_READY && formats_differ(mig),
         .owned = runs && target_owns(mig),
         .failover = mig->failover != 0,
@@ -322,10 +320,6 @@ static void evaluate(struct kw_migration *mig) {
     const struct kw_migrator *migrator = mig->migrator;
     if (mig == migrator->sources && migrator->affinity.count && migrator->op.step == KW_MIGRATION_ENDED)
         plan_affinity(mig);
-}
-
-static void on_task_timer(uv_timer_t *timer) {
-    evaluate(timer->data);
 }
 
 /* ---- committed operations */
@@ -417,7 +411,7 @@ void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migr
     mig->op.step = KW_MIGRATION_ENDED;
     mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
     mig->from.migration = mig->to.migration = mig;
-    kw_task_init(&mig->task, loop, options->raft_node, on_task_timer, destroy, mig);
+    kw_task_init(&mig->task, loop, options->raft_node, evaluate, destroy, mig);
 }
 
 void kw_migration_stop(struct kw_migration *mig) {

@@ -1,14 +1,17 @@
-/* The state and functions that the files in raft/migration share. */
+/* The state and functions that the files in meta/migration share. */
 #ifndef KW_META_MIGRATION_INTERNAL_H
 #define KW_META_MIGRATION_INTERNAL_H
 
+#include <hiredis/hiredis.h>
+
 #include "cluster/migration/plan.h"
+#include "lua/scripts/embedded.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
+#include "meta/leader/node_command.h"
 #include "meta/leader/task.h"
 #include "meta/migration/atomic.h"
 #include "meta/migration/migrator.h"
-#include "meta/migration/scripts.h"
 #include "meta/migration/slot_colocation.h"
 #include "raft/node.h"
 
@@ -163,27 +166,32 @@ void kw_migration_reset_progress(struct kw_migration *mig);
 
 /* ---- steps.c: helpers for the steps in other files */
 
-/* Starts a script call with a deadline. */
-void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
-                               enum kw_migration_script script);
+/* Handles a reply, which is NULL if the connection was lost. Returns false to fail the step. */
+typedef bool kw_migration_reply_fn(struct kw_migration *mig, const redisReply *reply);
+
+/*
+ * Starts an EVAL with a script of lua/scripts/migration/ and its deadline, which `extra_ms` postpones. The caller
+ * appends the other arguments.
+ */
+struct kw_node_command kw_migration_script(struct kw_migration *mig, struct kw_migration_peer *peer, const char *script,
+                                           unsigned extra_ms);
 /* Starts a script call whose first argument is the name of the backup key. */
-void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
-                                     struct kw_node_command *call, enum kw_migration_script script);
-/* Sends a command as part of the step. `fn` must finish with kw_migration_reply_done(). */
+struct kw_node_command kw_migration_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                                 const char *script);
+/* Sends a command as part of the step.  */
 void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
-                            kw_control_link_reply_fn *fn);
+                            kw_migration_reply_fn *fn);
 /* Sends a short command. Single spaces separate its arguments, which must not contain any. */
-void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn,
+void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_migration_reply_fn *fn,
                           const char *format, ...) KW_PRINTF(4, 5);
-/* The reply handler for a command that only has to succeed. */
-void kw_migration_expect_success(void *ctx, const redisReply *reply);
 /* As kw_migration_send_call(), but after ASKING, for a script on the target that uses keys of the window. */
-void kw_migration_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_control_link_reply_fn *fn);
+void kw_migration_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_migration_reply_fn *fn);
 /* Returns false if the reply is missing or an error, and records the error. */
-bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply);
+kw_migration_reply_fn kw_migration_check_reply;
+/* Returns false only if the reply is missing. */
+kw_migration_reply_fn kw_migration_ignore_error;
 /* Returns true if a reply handler may send another command to this node. */
 bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_migration_peer *peer);
-void kw_migration_reply_done(struct kw_migration *mig, bool ok);
 /* Reports to the pacer that the source was busy until now and sent `keys` keys. */
 void kw_migration_record_work(struct kw_migration *mig, unsigned keys);
 /* Notes why the step has to be repeated. `rejected` means that a node has replied with an error. */

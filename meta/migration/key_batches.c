@@ -1,6 +1,11 @@
 /*
  * LOCK, SEND and UNLOCK: migrate one batch of the window's keys to the target.
  *
+ * MIGRATE normally deletes a key once the target has it, so the key would be lost if the target died before replicating
+ * it. Keys are therefore copied, and the source keeps each value in a hash, the spare, until a replica of the target
+ * has it. The spare also lists the keys that are about to be sent. It is in the window's first slot, under a name that
+ * SCAN hides from clients. lua/scripts/migration/prologue.lua describes its content.
+ *
  * For large values, compressing the dump (rdbcompression) takes most of the time for which the source is blocked. A
  * transaction therefore disables it around the batch, so other clients never see the change and no failure leaves it
  * off. If the transaction is rejected for lack of memory or permissions, batches run without it.
@@ -29,7 +34,7 @@ enum {
     SAMPLED_FAILURES = 2,  /* after this many, the estimate may be what is wrong */
 };
 
-/* The replies of KW_SCRIPT_LOCK and KW_SCRIPT_SEND. */
+/* The replies of lock.lua and send.lua. */
 enum { LOCKED_NEXT_SLOT, LOCKED_BYTES, LOCKED_TOO_LARGE, LOCKED_LARGEST, LOCKED_SLOTS, LOCKED_KEYS, LOCKED_FIELDS };
 enum { SENT_KEYS, SENT_EXPIRIES, SENT_NAMES, SENT_FAILURE, SENT_FIELDS };
 
@@ -37,46 +42,37 @@ static bool is_array(const redisReply *reply, size_t elements) {
     return reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == elements;
 }
 
-/* Ignores errors, which EXEC reports. */
-static void on_queued(void *ctx, const redisReply *reply) {
-    kw_migration_reply_done(ctx, reply != NULL);
-}
-
-static void on_setting(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_setting(struct kw_migration *mig, const redisReply *reply) {
     const char *value =
         is_array(reply, 1) && is_array(reply->element[0], 2) ? reply->element[0]->element[1]->str : NULL;
     mig->sending.stops_compression = value && strcmp(value, "yes") == 0;
-    kw_migration_reply_done(mig, reply != NULL);
+    return reply != NULL;
 }
 
 /* Reads the setting in a transaction, which also tests whether transactions are allowed. */
 void kw_migration_prepare_sending(struct kw_migration *mig) {
     mig->sending.next_slot = 0;
-    kw_migration_command(mig, &mig->from, on_queued, "MULTI");
-    kw_migration_command(mig, &mig->from, on_queued, "CONFIG GET rdbcompression");
+    kw_migration_command(mig, &mig->from, kw_migration_ignore_error, "MULTI");
+    kw_migration_command(mig, &mig->from, kw_migration_ignore_error, "CONFIG GET rdbcompression");
     kw_migration_command(mig, &mig->from, on_setting, "EXEC");
 }
 
 /* MIGRATE sends relative TTLs, which extends them by the transfer time. Restores the absolute expiry times. */
 static void fix_expiries(struct kw_migration *mig, const redisReply *expiries) {
-    struct kw_node_command call = {0};
-    kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_FIX_EXPIRY);
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_fix_expiry, 0);
     kw_node_command_number(&call,
                            (long long)((kw_clock_us() - mig->step_started_us) / 1000) + 2); /* both nodes round */
     for (size_t i = 0; i < expiries->elements; i++) {
         kw_node_command_arg(&call, expiries->element[i]->str, expiries->element[i]->len);
     }
-    kw_migration_send_asking(mig, &call, kw_migration_expect_success);
+    kw_migration_send_asking(mig, &call, kw_migration_check_reply);
 }
 
-static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names,
-                           kw_control_link_reply_fn *fn) {
-    struct kw_node_command call = {0};
+static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names, kw_migration_reply_fn *fn) {
     struct kw_str marker = {0};
     kw_str_printf(&marker, "%s ", verb);
     kw_str_append(&marker, names.data, names.len);
-    kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_MARKER);
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_marker, 0);
     kw_node_command_arg(&call, marker.data, marker.len);
     kw_str_deinit(&marker);
     kw_migration_send_call(mig, &mig->to, &call, fn);
@@ -84,13 +80,13 @@ static void publish_marker(struct kw_migration *mig, const char *verb, struct kw
 
 static void release_notifications(struct kw_migration *mig, struct kw_arg names) {
     if (mig->sending.target_holds && kw_migration_can_continue(mig, &mig->to))
-        publish_marker(mig, "release", names, on_queued);
+        publish_marker(mig, "release", names, kw_migration_ignore_error);
     mig->sending.target_holds = false;
 }
 
 void kw_migration_release_failed_batch(struct kw_migration *mig) {
     struct kw_str *names = &mig->sending.unreleased;
-    if (names->len) publish_marker(mig, "release", (struct kw_arg){names->data, names->len}, on_queued);
+    if (names->len) publish_marker(mig, "release", (struct kw_arg){names->data, names->len}, kw_migration_ignore_error);
     kw_str_clear(names);
 }
 
@@ -126,8 +122,7 @@ static void record_failure(struct kw_migration *mig, redisReply *const *sent) {
     mig->pace.resume_us = kw_clock_us() + RETRY_US;
 }
 
-static void on_sent(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && is_array(reply, SENT_FIELDS) &&
               kw_migration_can_continue(mig, &mig->from) && kw_migration_can_continue(mig, &mig->to);
     if (ok) mig->keys += (unsigned long long)reply->element[SENT_KEYS]->integer;
@@ -138,19 +133,28 @@ static void on_sent(void *ctx, const redisReply *reply) {
     } else {
         record_failure(mig, reply->element);
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
-static void on_executed(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    if (is_array(reply, 3)) {
-        on_sent(mig, reply->element[1]);
-    } else {
-        mig->sending.stops_compression = false; /* nothing has run */
-        release_notifications(mig, kw_arg_of(""));
-        mig->confirmed = false;
-        kw_migration_reply_done(mig, reply != NULL);
+static bool on_executed(struct kw_migration *mig, const redisReply *reply) {
+    if (is_array(reply, 3)) return on_sent(mig, reply->element[1]);
+    mig->sending.stops_compression = false; /* nothing has run */
+    release_notifications(mig, kw_arg_of(""));
+    mig->confirmed = false;
+    return reply != NULL;
+}
+
+/* Appends the credentials that SEND uses on the target, padded so that SLOWLOG truncates them. */
+static void append_login(struct kw_node_command *call, const struct kw_control_link_auth *auth) {
+    enum { SLOWLOG_SHOWS = 128 };
+    struct kw_str login = {0};
+    kw_str_printf(&login, "%*s", SLOWLOG_SHOWS, "");
+    if (auth && auth->password && auth->password[0]) {
+        bool named = auth->user && auth->user[0];
+        kw_str_printf(&login, named ? "\nAUTH2\n%s\n%s" : "\nAUTH%s\n%s", named ? auth->user : "", auth->password);
     }
+    kw_node_command_arg(call, login.data, login.len);
+    kw_str_deinit(&login);
 }
 
 /* Returns how long the source waits for the target. Its clients wait too, so this starts at 100 ms. */
@@ -159,15 +163,14 @@ static unsigned migrate_ms(const struct kw_migration *mig) {
 }
 
 /* See lua/scripts/migration/send.lua for the arguments. */
-static void send_batch(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
-    struct kw_node_command call = {0};
+static void send_batch(struct kw_migration *mig, kw_migration_reply_fn *fn) {
     const struct kw_migration_sending *sending = &mig->sending;
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
     bool is_large = sending->largest_bytes > LARGE_BYTES;
-    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_SEND);
+    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_send);
     kw_node_command_text(&call, target->host);
     kw_node_command_number(&call, target->port);
-    kw_migration_call_login(&call, mig->options.auth);
+    append_login(&call, mig->options.auth);
     kw_node_command_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : migrate_ms(mig));
     kw_node_command_number(&call, sending->keeps_values);
     kw_node_command_number(&call, sending->target_holds);
@@ -176,20 +179,20 @@ static void send_batch(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
     kw_migration_send_call(mig, &mig->from, &call, fn);
 }
 
+/* EXEC reports the errors of the queued commands. */
 static void send_to_source(struct kw_migration *mig) {
     if (!mig->sending.stops_compression) {
         send_batch(mig, on_sent);
         return;
     }
-    kw_migration_command(mig, &mig->from, kw_migration_expect_success, "MULTI");
-    kw_migration_command(mig, &mig->from, on_queued, "CONFIG SET rdbcompression no");
-    send_batch(mig, on_queued);
-    kw_migration_command(mig, &mig->from, on_queued, "CONFIG SET rdbcompression yes");
+    kw_migration_command(mig, &mig->from, kw_migration_check_reply, "MULTI");
+    kw_migration_command(mig, &mig->from, kw_migration_ignore_error, "CONFIG SET rdbcompression no");
+    send_batch(mig, kw_migration_ignore_error);
+    kw_migration_command(mig, &mig->from, kw_migration_ignore_error, "CONFIG SET rdbcompression yes");
     kw_migration_command(mig, &mig->from, on_executed, "EXEC");
 }
 
-static void on_held(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_held(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->from) &&
               kw_migration_can_continue(mig, &mig->to);
     mig->sending.target_holds = reply && reply->integer == 1;
@@ -202,7 +205,7 @@ static void on_held(void *ctx, const redisReply *reply) {
     } else {
         release_notifications(mig, kw_arg_of(""));
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 void kw_migration_send_keys(struct kw_migration *mig) {
@@ -235,22 +238,20 @@ static void record_locked(struct kw_migration *mig, redisReply *const *locked) {
     if (!mig->confirmed) adapt_slot_count(mig);
 }
 
-static void on_locked(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && is_array(reply, LOCKED_FIELDS);
     if (ok) record_locked(mig, reply->element);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /* See lua/scripts/migration/lock.lua for the arguments. */
 void kw_migration_lock_batch(struct kw_migration *mig) {
-    struct kw_node_command call = {0};
     struct kw_migration_sending *sending = &mig->sending;
     long long keys = kw_pace_keys(&mig->pace), bytes = keys * KW_MIGRATION_KEY_BYTES;
     long long max_bytes = kw_migration_max_bytes(mig) / 2; /* the last key may exceed the limit */
     bool sizes_valid = kw_clock_ms() - mig->phase_started_ms < SIZES_VALID_MS;
     if (sending->max_slots == 0) sending->max_slots = BATCH_SLOTS_FIRST;
-    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_LOCK);
+    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_lock);
     kw_node_command_number(&call, kw_migration_probe(mig, &mig->from)->info.has_module);
     kw_node_command_number(&call, keys);
     kw_node_command_number(&call, bytes < max_bytes ? bytes : max_bytes);
@@ -267,10 +268,9 @@ void kw_migration_lock_batch(struct kw_migration *mig) {
 }
 
 void kw_migration_unlock_batch(struct kw_migration *mig) {
-    struct kw_node_command call = {0};
     const struct kw_slot_set *batch = &mig->sending.batch;
-    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_UNLOCK);
+    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_unlock);
     for (unsigned slot = kw_slot_set_next(batch, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(batch, slot + 1))
         kw_node_command_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
-    kw_migration_send_call(mig, &mig->from, &call, kw_migration_expect_success);
+    kw_migration_send_call(mig, &mig->from, &call, kw_migration_check_reply);
 }

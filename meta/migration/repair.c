@@ -1,7 +1,7 @@
 /*
  * BEGIN and ACCEPT: open a window on the target, and repair what an interrupted attempt has left there. The source's
- * spare (scripts.h) lists the keys that were not sent completely, which are deleted from the target, and has the keys
- * that a replaced target may have lost, which are restored.
+ * spare (key_batches.c) lists the keys that were not sent completely, which are deleted from the target, and has the
+ * keys that a replaced target may have lost, which are restored.
  */
 #include <hiredis/hiredis.h>
 #include <stdlib.h>
@@ -15,8 +15,7 @@ enum { LARGE_REPAIR_BYTES = 4 << 20 }; /* more than this may not arrive before t
 
 /* ---- BEGIN */
 
-static void on_begun(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_begun(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY;
     kw_node_command_deinit(&mig->repairs);
     mig->has_failed_batch = ok && reply->elements > 0;
@@ -27,31 +26,29 @@ static void on_begun(void *ctx, const redisReply *reply) {
         kw_node_command_arg(&mig->repairs, key->str, key->len);
         kw_node_command_arg(&mig->repairs, value->str, value->len);
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /*
  * A node that has just joined may not know a slot's owner. It would reject clients there, and never learn the owner
  * once it imports the slot, so assign the owner explicitly.
  */
-static void on_owners(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_owners(struct kw_migration *mig, const redisReply *reply) {
     struct kw_topo_view *view = kw_migration_parse_view(reply);
     const struct kw_slot_set *window = &mig->op.window;
     struct kw_slot_set unknown = {0};
-    unsigned slot = view ? kw_slot_set_next(window, 0) : KW_SLOT_COUNT;
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
+    if (!view) return false;
+    for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
         if (!kw_topo_view_owner(view, slot)) kw_slot_set_add(&unknown, slot);
     }
     kw_migration_set_slots(mig, &mig->to, &unknown, "NODE", mig->from.id);
-    kw_migration_reply_done(mig, view != NULL);
     kw_topo_view_free(view);
+    return true;
 }
 
 void kw_migration_begin_window(struct kw_migration *mig) {
-    struct kw_node_command call = {0};
     kw_migration_command(mig, &mig->to, on_owners, "CLUSTER NODES");
-    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_BEGIN);
+    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_begin);
     kw_migration_send_call(mig, &mig->from, &call, on_begun);
     kw_migration_prepare_sending(mig);
     kw_migration_copy_libraries(mig);
@@ -61,18 +58,16 @@ void kw_migration_begin_window(struct kw_migration *mig) {
 
 /* Opens the slots and repairs lost keys in one write, so that no client command runs in between. */
 static void import_and_repair(struct kw_migration *mig) {
-    struct kw_node_command call = {0};
     kw_migration_set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
     if (mig->repairs.count > 0) {
         unsigned transfer_ms =
             mig->repairs.bytes.len > LARGE_REPAIR_BYTES ? kw_migration_block_ms(mig->op.large_bytes) : 0;
         kw_log(KW_LOG_NOTICE, "migration: Repairing %u key%s that may be missing or incomplete on the target shard.",
                mig->repairs.count / 2, mig->repairs.count == 2 ? "" : "s");
-        kw_migration_call_script(&call, KW_SCRIPT_REPAIR, kw_migration_probe(mig, &mig->to),
-                                 mig->expire_ms + transfer_ms);
+        struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_repair, transfer_ms);
         kw_node_command_append(&call, &mig->repairs);
         kw_node_command_deinit(&mig->repairs);
-        kw_migration_send_asking(mig, &call, kw_migration_expect_success);
+        kw_migration_send_asking(mig, &call, kw_migration_check_reply);
     }
     kw_migration_release_failed_batch(mig);
 }
@@ -85,8 +80,7 @@ static bool is_migrate_connection(const char *line, size_t len) {
 }
 
 /* The rest of the failed batch may still be in the network. It would undo the repair, and overwrite later writes. */
-static void on_clients(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_clients(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_STRING &&
               kw_migration_can_continue(mig, &mig->to);
     if (ok) {
@@ -94,13 +88,13 @@ static void on_clients(void *ctx, const redisReply *reply) {
         for (struct kw_arg rest = {reply->str, reply->len}; rest.len > 0;) {
             struct kw_arg line = kw_arg_cut(&rest, '\n');
             if (is_migrate_connection(line.data, line.len))
-                kw_migration_command(mig, &mig->to, kw_migration_expect_success, "CLIENT KILL ID %llu",
+                kw_migration_command(mig, &mig->to, kw_migration_check_reply, "CLIENT KILL ID %llu",
                                      strtoull(line.data + strlen("id="), NULL, 10));
         }
         import_and_repair(mig);
         kw_control_link_cork(mig->to.link, false);
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /* Keeps out an earlier batch that has yet to connect (module/migration.c). Then closes the connections of the others.
@@ -112,7 +106,7 @@ void kw_migration_accept_window(struct kw_migration *mig) {
     if (target->info.has_module) {
         long long unique = (long long)((kw_random_u64() >> 16) | 1ULL << 47);
         mig->sending.ticket = unique * KW_SLOT_COUNT + kw_slot_set_next(&mig->op.window, 0);
-        kw_migration_command(mig, &mig->to, kw_migration_expect_success, "KW.IMPORT %lld", mig->sending.ticket);
+        kw_migration_command(mig, &mig->to, kw_migration_check_reply, "KW.IMPORT %lld", mig->sending.ticket);
     }
     if (mig->has_failed_batch) {
         kw_migration_command(mig, &mig->to, on_clients, "CLIENT LIST TYPE normal");

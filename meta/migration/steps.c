@@ -14,6 +14,7 @@
 #include "base/secret.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
+#include "meta/leader/deadline.h"
 #include "meta/migration/internal.h"
 
 enum {
@@ -92,7 +93,7 @@ static void record_progress(struct kw_migration *mig) {
     kw_migration_step_done(mig, pause_ms);
 }
 
-void kw_migration_reply_done(struct kw_migration *mig, bool ok) {
+static void reply_done(struct kw_migration *mig, bool ok) {
     KW_ASSERT(mig->waiting > 0);
     mig->step_ok = mig->step_ok && ok;
     bool finished = --mig->waiting == 0 && !mig->task.closing;
@@ -141,8 +142,8 @@ bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply)
     return false;
 }
 
-void kw_migration_expect_success(void *ctx, const redisReply *reply) {
-    kw_migration_reply_done(ctx, kw_migration_check_reply(ctx, reply));
+bool kw_migration_ignore_error(struct kw_migration *mig KW_UNUSED, const redisReply *reply) {
+    return reply != NULL;
 }
 
 /* Counts an outstanding reply, or fails the step if sending failed. */
@@ -159,18 +160,18 @@ static void expect_reply(struct kw_migration *mig, int err) {
 /* Remembers the recipient of a command, so that an error can name the node. */
 struct sent_command {
     struct kw_migration_peer *peer;
-    kw_control_link_reply_fn *on_reply;
+    kw_migration_reply_fn *on_reply;
 };
 
 static void on_command_reply(void *ctx, const redisReply *reply) {
     struct sent_command sent = *(struct sent_command *)ctx;
     kw_free(ctx);
     sent.peer->migration->replying = sent.peer;
-    sent.on_reply(sent.peer->migration, reply);
+    reply_done(sent.peer->migration, sent.on_reply(sent.peer->migration, reply));
 }
 
 void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
-                            kw_control_link_reply_fn *fn) {
+                            kw_migration_reply_fn *fn) {
     KW_ASSERT(peer->migration == mig && fn);
     struct sent_command *sent = kw_calloc(1, sizeof(*sent));
     *sent = (struct sent_command){peer, fn};
@@ -179,7 +180,7 @@ void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *
     expect_reply(mig, err);
 }
 
-void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn,
+void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_migration_reply_fn *fn,
                           const char *format, ...) {
     char text[COMMAND_SIZE];
     struct kw_node_command call = {0};
@@ -197,9 +198,8 @@ void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *pe
 
 void kw_migration_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
                             const char *state, const char *id) {
-    unsigned slot = kw_slot_set_next(slots, 0);
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
-        kw_migration_command(mig, peer, kw_migration_expect_success, "CLUSTER SETSLOT %u %s %s", slot, state, id);
+    for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
+        kw_migration_command(mig, peer, kw_migration_check_reply, "CLUSTER SETSLOT %u %s %s", slot, state, id);
 }
 
 struct kw_topo_view *kw_migration_parse_view(const redisReply *reply) {
@@ -208,30 +208,47 @@ struct kw_topo_view *kw_migration_parse_view(const redisReply *reply) {
     return text && kw_topo_view_parse(&view, reply->str, reply->len, "127.0.0.1") == 0 ? view : NULL;
 }
 
-void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
-                               enum kw_migration_script script) {
-    kw_migration_call_script(call, script, kw_migration_probe(mig, peer), mig->expire_ms);
+struct kw_node_command kw_migration_script(struct kw_migration *mig, struct kw_migration_peer *peer, const char *script,
+                                           unsigned extra_ms) {
+    const struct kw_probe *node = kw_migration_probe(mig, peer);
+    struct kw_node_command call = {0};
+    struct kw_str text = {0};
+    KW_ASSERT(node);
+    /* A node that has paused writes postpones EVAL. */
+    kw_node_command_text(&call, script == kw_lua_migration_atomic ? "EVAL_RO" : "EVAL");
+    if (node->info.has_module && script != kw_lua_migration_atomic) kw_str_append_text(&text, kw_lua_migration_enter);
+    kw_str_append_text(&text, script);
+    kw_node_command_arg(&call, text.data, text.len);
+    kw_str_deinit(&text);
+    kw_node_command_text(&call, "0");
+    kw_node_command_number(&call, kw_deadline_us(node, mig->expire_ms + extra_ms));
+    return call;
 }
 
-void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
-                                     struct kw_node_command *call, enum kw_migration_script script) {
-    kw_migration_start_script(mig, peer, call, script);
+static void append_slots(struct kw_node_command *call, const struct kw_slot_set *slots) {
+    for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
+        kw_node_command_number(call, slot);
+}
+
+struct kw_node_command kw_migration_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                                 const char *script) {
+    struct kw_node_command call = kw_migration_script(mig, peer, script, 0);
     if (!mig->spare[0]) kw_migration_spare_key(mig->spare, kw_slot_set_next(&mig->op.window, 0));
-    kw_node_command_text(call, mig->spare);
+    kw_node_command_text(&call, mig->spare);
+    return call;
 }
 
-void kw_migration_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_control_link_reply_fn *fn) {
-    kw_migration_command(mig, &mig->to, kw_migration_expect_success, "ASKING");
+void kw_migration_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_migration_reply_fn *fn) {
+    kw_migration_command(mig, &mig->to, kw_migration_check_reply, "ASKING");
     kw_migration_send_call(mig, &mig->to, call, fn);
 }
 
 /* ---- marking the window on the source */
 
-/* Sends KW_SCRIPT_MARK. With `target` NULL, the script only reserves the window and looks for locks. */
-static void send_mark_script(struct kw_migration *mig, const char *target, kw_control_link_reply_fn *fn) {
-    struct kw_node_command call = {0};
+/* Sends mark.lua. With `target` NULL, the script only reserves the window and looks for locks. */
+static void send_mark_script(struct kw_migration *mig, const char *target, kw_migration_reply_fn *fn) {
     const struct kw_slot_set *window = &mig->op.window;
-    kw_migration_start_script(mig, &mig->from, &call, KW_SCRIPT_MARK);
+    struct kw_node_command call = kw_migration_script(mig, &mig->from, kw_lua_migration_mark, 0);
     kw_node_command_text(&call, target ? target : "");
     for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
         kw_node_command_number(&call, slot);
@@ -240,7 +257,7 @@ static void send_mark_script(struct kw_migration *mig, const char *target, kw_co
     kw_migration_send_call(mig, &mig->from, &call, fn);
 }
 
-/* The reply of KW_SCRIPT_MARK has three lists of slots: with locks, with locks and marked, and only marked. */
+/* The reply of mark.lua has three lists of slots: with locks, with locks and marked, and only marked. */
 enum { MARK_LOCKED, MARK_STUCK, MARK_MARKED, MARK_FIELDS };
 
 bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
@@ -256,23 +273,21 @@ static bool is_prompt(struct kw_migration *mig) {
 
 static void unmark(struct kw_migration *mig, const redisReply *slots) {
     for (size_t i = 0; is_prompt(mig) && i < slots->elements; i++)
-        kw_migration_command(mig, &mig->from, kw_migration_expect_success, "CLUSTER SETSLOT %u STABLE",
+        kw_migration_command(mig, &mig->from, kw_migration_check_reply, "CLUSTER SETSLOT %u STABLE",
                              (unsigned)slots->element[i]->integer);
 }
 
-static void on_empty_slots(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_empty_slots(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY &&
               kw_migration_can_continue(mig, &mig->from);
     if (ok) unmark(mig, reply);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /* Another tool may have left keys on the target. Unmarking would hide them, so their slots stay marked. */
 static void unmark_if_empty(struct kw_migration *mig, const redisReply *slots) {
-    struct kw_node_command call = {0};
     if (slots->elements == 0 || !kw_migration_can_continue(mig, &mig->to)) return;
-    kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_EMPTY);
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_empty, 0);
     for (size_t i = 0; i < slots->elements; i++) kw_node_command_number(&call, slots->element[i]->integer);
     kw_migration_send_call(mig, &mig->to, &call, on_empty_slots);
 }
@@ -295,27 +310,20 @@ static bool read_locked_slots(struct kw_migration *mig, const redisReply *reply)
     return true;
 }
 
-static void on_marked(void *ctx, const redisReply *reply) {
-    kw_migration_reply_done(ctx, read_locked_slots(ctx, reply));
-}
-
 /* Sent only now, because the script expires and each SETSLOT may have waited for the replicas. */
-static void on_slots_set(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_slots_set(struct kw_migration *mig, const redisReply *reply) {
     bool ok = reply && kw_migration_can_continue(mig, &mig->from);
-    if (ok) send_mark_script(mig, NULL, on_marked);
-    kw_migration_reply_done(mig, ok);
+    if (ok) send_mark_script(mig, NULL, read_locked_slots);
+    return ok;
 }
 
-static void on_slot_set(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_slot_set(struct kw_migration *mig, const redisReply *reply) {
     bool locked = reply && reply->type == REDIS_REPLY_ERROR && kw_module_is_rejection(reply->str);
     if (locked) mig->confirmed = false;
-    kw_migration_reply_done(mig, locked || kw_migration_check_reply(mig, reply));
+    return locked || kw_migration_check_reply(mig, reply);
 }
 
-static void on_reserved(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_reserved(struct kw_migration *mig, const redisReply *reply) {
     bool ok = read_locked_slots(mig, reply);
     if (ok && mig->confirmed) {
         const struct kw_slot_set *window = &mig->op.window;
@@ -326,7 +334,7 @@ static void on_reserved(void *ctx, const redisReply *reply) {
         kw_migration_command(mig, &mig->from, on_slots_set, "PING");
         kw_control_link_cork(mig->from.link, false);
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /*
@@ -340,7 +348,7 @@ static void mark(struct kw_migration *mig) {
     } else if (kw_migration_is_valkey(mig, &mig->from)) {
         send_mark_script(mig, NULL, on_reserved);
     } else {
-        send_mark_script(mig, mig->to.id, on_marked);
+        send_mark_script(mig, mig->to.id, read_locked_slots);
     }
 }
 
@@ -378,7 +386,7 @@ static void on_member_offset(void *ctx, const redisReply *reply) {
     struct kw_node_info info;
     if (!parse_info(&info, reply) || strcmp(info.replid, peer->replid) != 0 || info.offset < peer->offset)
         peer->migration->confirmed = false;
-    kw_migration_reply_done(peer->migration, true);
+    reply_done(peer->migration, true);
 }
 
 /* WAIT does not tell which replicas have confirmed. */
@@ -404,8 +412,7 @@ static bool awaits_laggard(const struct kw_migration *mig, const struct kw_migra
            kw_clock_ms() - peer->lagging_ms < (uint64_t)*mig->options.busy_timeout_ms;
 }
 
-static void on_waited(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_peer *peer = mig->replying;
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER && !mig->task.closing;
     if (ok) {
@@ -419,11 +426,10 @@ static void on_waited(void *ctx, const redisReply *reply) {
         else if (reply->integer < peer->replicas || reply->integer < count_replicas(mig, peer, false))
             query_members(mig, peer);
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
-static void on_touched(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_touched(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_peer *peer = mig->replying;
     struct kw_node_info info;
     bool ok = kw_migration_check_reply(mig, reply) && parse_info(&info, reply);
@@ -432,15 +438,14 @@ static void on_touched(void *ctx, const redisReply *reply) {
         memcpy(peer->replid, info.replid, sizeof(peer->replid));
         peer->replicas = info.replicas;
     }
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /* Since Redis 7.2, WAIT covers only the writes of its own connection, so a write precedes it. */
 static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
-    struct kw_node_command call = {0};
     if (peer == &mig->from && count_replicas(mig, peer, true) == 0) return;
     if (peer == &mig->to) kw_atomic_keep_imports(mig);
-    kw_migration_start_spare_script(mig, peer, &call, KW_SCRIPT_TOUCH);
+    struct kw_node_command call = kw_migration_spare_script(mig, peer, kw_lua_migration_touch);
     kw_node_command_text(&call, peer == &mig->to ? "target" : "source");
     if (peer == &mig->to)
         kw_migration_send_asking(mig, &call, on_touched);
@@ -452,66 +457,59 @@ static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
 }
 
 static void forget(struct kw_migration *mig) {
-    struct kw_node_command call = {0};
-    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_FORGET);
-    kw_migration_send_call(mig, &mig->from, &call, kw_migration_expect_success);
+    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_forget);
+    kw_migration_send_call(mig, &mig->from, &call, kw_migration_check_reply);
 }
 
-static void on_cleared(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_cleared(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER;
     mig->progress.cleared = ok && reply->integer == 0;
     if (!mig->progress.cleared) mig->progress.empty = false;
     mig->sending.next_slot = 0;
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 static void clear(struct kw_migration *mig) {
-    struct kw_node_command call = {0};
-    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_CLEAR);
-    kw_migration_call_slots(&call, &mig->op.window);
+    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_clear);
+    append_slots(&call, &mig->op.window);
     kw_migration_send_call(mig, &mig->from, &call, on_cleared);
 }
 
 /* ---- transferring ownership */
 
-static void on_ping(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_ping(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && mig->to.link && is_prompt(mig);
     if (ok) kw_migration_set_slots(mig, &mig->to, &mig->op.window, "NODE", mig->to.id);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /* This raises the target's epoch, so it needs a deadline (deadline.h). On Valkey, a prompt PING reply has to suffice.
  */
 void kw_migration_claim_slots(struct kw_migration *mig) {
-    struct kw_node_command call = {0};
     if (kw_migration_is_valkey(mig, &mig->to)) {
         kw_migration_command(mig, &mig->to, on_ping, "PING");
         return;
     }
-    kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_TAKE);
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_take, 0);
     kw_node_command_text(&call, mig->to.id);
-    kw_migration_call_slots(&call, &mig->op.window);
-    kw_migration_send_call(mig, &mig->to, &call, kw_migration_expect_success);
+    append_slots(&call, &mig->op.window);
+    kw_migration_send_call(mig, &mig->to, &call, kw_migration_check_reply);
 }
 
 /* Bumps the target's epoch if needed, because the higher epoch wins when two nodes claim a slot. */
-static void on_epoch(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_epoch(struct kw_migration *mig, const redisReply *reply) {
     struct kw_topo_view *view = kw_migration_probe(mig, &mig->to) ? kw_migration_parse_view(reply) : NULL;
     unsigned slots;
     if (view) {
         kw_topo_view_self_claims(view, &slots, &mig->epoch);
         if (mig->epoch < kw_topo_view_highest_epoch(view)) {
-            struct kw_node_command bump = {0};
-            kw_migration_start_script(mig, &mig->to, &bump, KW_SCRIPT_BUMP);
-            kw_migration_send_call(mig, &mig->to, &bump, kw_migration_expect_success);
+            struct kw_node_command bump = kw_migration_script(mig, &mig->to, kw_lua_failover_bump_epoch, 0);
+            kw_migration_send_call(mig, &mig->to, &bump, kw_migration_check_reply);
             mig->confirmed = false;
         }
         kw_topo_view_free(view);
     }
-    kw_migration_reply_done(mig, view != NULL);
+    return view != NULL;
 }
 
 /* Checks that a replica knows the new owner. Otherwise, it would claim the slots if it were promoted. */
@@ -522,7 +520,7 @@ static void on_replica_view(void *ctx, const redisReply *reply) {
     bool late = kw_clock_ms() - mig->phase_started_ms >= SETTLE_TIMEOUT_MS;
     if (view && !late && (!owner || strcmp(owner, mig->to.id) != 0)) mig->confirmed = false;
     kw_topo_view_free(view);
-    kw_migration_reply_done(mig, true);
+    reply_done(mig, true);
 }
 
 static void settle(struct kw_migration *mig) {
@@ -571,5 +569,5 @@ void kw_migration_run_step(struct kw_migration *mig) {
     }
     kw_control_link_cork(mig->from.link, false);
     kw_control_link_cork(mig->to.link, false);
-    kw_migration_reply_done(mig, true);
+    reply_done(mig, true);
 }

@@ -72,8 +72,7 @@ static bool is_window_complete(const struct kw_migration *mig) {
 }
 
 /* The sizes of the keys do not matter to an atomic migration. */
-static void on_counted(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_counted(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY && !mig->task.closing;
     bool full = false;
     long long max_keys = ok ? max_atomic_keys(mig) : 0;
@@ -88,12 +87,12 @@ static void on_counted(void *ctx, const redisReply *reply) {
         slots++;
     }
     mig->progress.measured = ok && mig->op.transfer_count > 0 && (full || is_window_complete(mig));
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /*
  * Adds a slot to the window, or skips it if a key would block the nodes for too long. Also skips large numbered
- * databases, whose scripts must wait during a migration. `row` is from KW_SCRIPT_MEASURE.
+ * databases, whose scripts must wait during a migration. `row` is from measure.lua.
  */
 static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *const *row) {
     long long keys = row[1]->integer, bytes = row[2]->integer;
@@ -122,8 +121,7 @@ static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *c
                  row[3]->str, bytes / 1024);
 }
 
-static void on_measured(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_measured(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY;
     for (size_t i = 0; ok && i + 4 < reply->elements; i += 5) {
         redisReply *const *row = reply->element + i;
@@ -133,15 +131,14 @@ static void on_measured(void *ctx, const redisReply *reply) {
     }
     if (ok) kw_migration_record_work(mig, 0);
     mig->progress.measured = ok && mig->op.transfer_count > 0 && is_window_complete(mig);
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 /* A node that has just joined rejects commands for a few seconds, including migrated keys. */
-static void on_state(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
+static bool on_state(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_STRING;
     mig->progress.ready = ok && strstr(reply->str, "cluster_state:ok");
-    kw_migration_reply_done(mig, ok);
+    return ok;
 }
 
 static void begin(struct kw_migration *mig) {
@@ -153,12 +150,12 @@ static void begin(struct kw_migration *mig) {
 
 /* Measures the next chunk of slots. Skips those that another tool has migrated since planning. */
 static void add_slots(struct kw_migration *mig) {
-    struct kw_node_command call = {0};
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_slot_set *slots = &mig->op.transfers[0].slots;
     int from = kw_map_find(map, mig->from.id);
     unsigned requested = 0, chunk = mig->fallback ? CHUNK_SLOTS : ATOMIC_CHUNK_SLOTS;
-    kw_migration_start_script(mig, &mig->from, &call, mig->fallback ? KW_SCRIPT_MEASURE : KW_SCRIPT_COUNT);
+    struct kw_node_command call =
+        kw_migration_script(mig, &mig->from, mig->fallback ? kw_lua_migration_measure : kw_lua_migration_count, 0);
     if (mig->fallback) {
         kw_node_command_number(&call, CHUNK_KEYS);
         kw_node_command_number(&call, mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS);
