@@ -21,28 +21,15 @@
 #include "base/systemd.h"
 #include "base/tls/certificates.h"
 #include "meta/api/api.h"
-#include "meta/api/connection.h"
-#include "meta/commands/features.h"
-#include "meta/failover/commands.h"
+#include "meta/api/call.h"
 #include "meta/failover/failover.h"
-#include "meta/families/commands.h"
-#include "meta/families/learning.h"
-#include "meta/history/commands.h"
 #include "meta/locks/commands.h"
 #include "meta/locks/lease_expiry.h"
-#include "meta/locks/prefix/commands.h"
 #include "meta/machine/machine.h"
-#include "meta/maintenance/commands.h"
-#include "meta/migration/commands.h"
 #include "meta/migration/migrator.h"
 #include "meta/proxies/registry.h"
-#include "meta/proxies/relay.h"
-#include "meta/proxies/script_cache.h"
 #include "meta/settings/settings.h"
-#include "meta/status/health.h"
 #include "meta/status/site.h"
-#include "meta/status/status.h"
-#include "meta/topology/attach.h"
 #include "meta/topology/observer.h"
 #include "raft/node.h"
 
@@ -197,15 +184,32 @@ static void on_shutdown(void *ctx) {
 
 /* The features of the API, in the order in which their hooks run. */
 const struct kw_api_feature *const kw_meta_features[] = {
-    &kw_proxies_feature,     &kw_relay_feature,        &kw_lock_emulation_feature,
-    &kw_scripts_feature,     &kw_families_feature,     &kw_attach_feature,
-    &kw_backup_feature,      &kw_config_feature,       &kw_connection_feature,
-    &kw_failover_feature,    &kw_health_feature,       &kw_help_feature,
-    &kw_info_feature,        &kw_lock_feature,         &kw_lock_info_feature,
-    &kw_map_feature,         &kw_members_feature,      &kw_migration_feature,
-    &kw_node_config_feature, &kw_status_feature,       &kw_tables_feature,
-    &kw_site_feature,        &kw_reports_feature,      &kw_history_feature,
-    &kw_learning_feature,    &kw_access_check_feature, NULL,
+    &kw_proxies_feature,
+    &kw_relay_feature,
+    &kw_lock_emulation_feature,
+    &kw_scripts_feature,
+    &kw_families_feature,
+    &kw_attach_feature,
+    &kw_backup_feature,
+    &kw_config_feature,
+    &kw_connection_feature,
+    &kw_failover_feature,
+    &kw_help_feature,
+    &kw_info_feature,
+    &kw_lock_feature,
+    &kw_lock_info_feature,
+    &kw_map_feature,
+    &kw_members_feature,
+    &kw_migration_feature,
+    &kw_node_config_feature,
+    &kw_status_feature,
+    &kw_tables_feature,
+    &kw_site_feature,
+    &kw_reports_feature,
+    &kw_history_feature,
+    &kw_learning_feature,
+    &kw_access_check_feature,
+    NULL,
 };
 
 /* Members that are addressed by their TLS ports also use TLS for Raft, regardless of tls-replication. */

@@ -26,7 +26,7 @@ bool kw_api_stream_image(struct kw_api_session *session);
 /* ---- dispatch.c */
 /* Runs a request. Returns false if it must wait for all earlier replies. */
 bool kw_api_run(struct kw_api_session *session, const struct kw_arg *argv, size_t argc);
-/* Sets call->row and the arguments that follow its name. */
+/* Sets call->command and the arguments that follow its name. */
 void kw_api_call_bind(struct kw_api_call *call, const struct kw_api_command *row);
 
 /* ---- pending.c */

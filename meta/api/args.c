@@ -117,16 +117,8 @@ struct kw_api_address kw_api_leader_address(const struct kw_raft_node_stats *sta
     return stats->leader_id ? kw_api_host_port(stats->leader.host, stats->leader.port) : (struct kw_api_address){""};
 }
 
-struct kw_arg kw_api_next_token(const char **at, const char *end) {
-    while (*at < end && **at == ' ') (*at)++;
-    const char *first = *at;
-    while (*at < end && **at != ' ') (*at)++;
-    return (struct kw_arg){first, (size_t)(*at - first)};
-}
-
 struct kw_arg kw_api_proxy_address(const struct kw_ptable_item *proxy) {
-    const char *at = proxy->value;
-    return kw_api_next_token(&at, at + proxy->value_len);
+    return kw_arg_cut(&(struct kw_arg){proxy->value, proxy->value_len}, ' ');
 }
 
 bool kw_api_syntax_error(struct kw_api_call *call) {

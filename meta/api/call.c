@@ -255,6 +255,27 @@ void kw_api_discard(struct kw_api *api, enum kw_meta_table table, struct kw_arg 
     (void)kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
 }
 
+struct kw_api_pending *kw_api_batch_begin(struct kw_api_call *call) {
+    kw_api_defer(call)->waiting = 1; /* until all are submitted */
+    return call->pending;
+}
+
+static void on_batch_written(void *ctx, int code, const struct kw_record_result *result) {
+    struct kw_api_pending *pending = ctx;
+    if (!code && result->code != KW_EUNKNOWN) {
+        code = result->code;
+        pending->count++;
+    }
+    if (!pending->code) pending->code = code;
+    kw_api_batch_release(pending);
+}
+
+void kw_api_batch_add(struct kw_api_call *call, struct kw_record *record, unsigned nth) {
+    call->pending->waiting++;
+    kw_api_request_id(record->request_id, call, nth);
+    kw_api_submit_for(call->pending, record, on_batch_written);
+}
+
 void kw_api_batch_release(struct kw_api_pending *pending) {
     KW_ASSERT(pending->waiting > 0);
     if (--pending->waiting > 0) return;

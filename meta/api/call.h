@@ -90,6 +90,13 @@ struct kw_api_feature {
     void (*hooks[KW_API_EVENT_COUNT])(struct kw_api *api);
 };
 
+/* Each feature is defined after its commands. meta/server.c lists them in order. */
+extern const struct kw_api_feature kw_access_check_feature, kw_attach_feature, kw_backup_feature, kw_config_feature,
+    kw_connection_feature, kw_failover_feature, kw_families_feature, kw_help_feature, kw_history_feature,
+    kw_info_feature, kw_learning_feature, kw_lock_emulation_feature, kw_lock_feature, kw_lock_info_feature,
+    kw_map_feature, kw_members_feature, kw_migration_feature, kw_node_config_feature, kw_proxies_feature,
+    kw_relay_feature, kw_reports_feature, kw_scripts_feature, kw_site_feature, kw_status_feature, kw_tables_feature;
+
 /* A session's subscription to pushes. */
 struct kw_api_watch {
     LIST_ENTRY(kw_api_session) link;
@@ -236,7 +243,7 @@ void kw_api_close_handle(struct kw_api *api, uv_handle_t *handle);
 bool kw_api_needs_secret(const struct kw_api *api);
 
 /* ---- dispatch.c: no I/O */
-/* Merges the commands of a NULL-terminated feature list. The caller frees table->rows. */
+/* Merges the commands of a NULL-terminated feature list. The caller frees table->entries. */
 void kw_api_commands_init(struct kw_api_commands *table, const struct kw_api_feature *const *features);
 /* Returns the command with the longest name that is a prefix of `args`, or NULL. */
 const struct kw_api_command *kw_api_find(const struct kw_api_commands *table, const struct kw_arg *args, size_t count);
@@ -300,7 +307,12 @@ void kw_api_submit_for(struct kw_api_pending *pending, const struct kw_record *r
 kw_raft_node_done kw_api_on_submitted;
 /* Deletes a record if it still has the version `expect`. Best effort: the outcome is not reported. */
 void kw_api_discard(struct kw_api *api, enum kw_meta_table table, struct kw_arg key, uint64_t expect);
-/* Decrements pending->waiting. At 0, replies with the error in pending->code, or else with pending->count. */
+/*
+ * A batch submits several records for one call, each with its own `nth`. After the release and the last record, it
+ * replies with the number of records that were written or deleted, or with the first error.
+ */
+struct kw_api_pending *kw_api_batch_begin(struct kw_api_call *call);
+void kw_api_batch_add(struct kw_api_call *call, struct kw_record *record, unsigned nth);
 void kw_api_batch_release(struct kw_api_pending *pending);
 /* Writes the error reply for a Raft node error code: the write failed or is in doubt. */
 void kw_api_raft_error(struct kw_api *api, struct kw_str *out, int code);
@@ -331,8 +343,6 @@ bool kw_api_table_fits(struct kw_str *out, enum kw_meta_table table, const struc
 bool kw_api_setting_is_public(struct kw_str *out, const struct kw_arg *name);
 /* Returns the index of the node with that ID or address, or -1. */
 int kw_api_find_node(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name);
-/* Returns the next token of space-separated text and advances `at`. */
-struct kw_arg kw_api_next_token(const char **at, const char *end);
 /* Returns the address of a proxy, which is the first token of its record. */
 struct kw_arg kw_api_proxy_address(const struct kw_ptable_item *proxy);
 

@@ -1,10 +1,8 @@
-/* The commands that every Redis client expects, and authentication. Runs on the event loop's thread. */
+/* Authentication, which the metrics port shares with AUTH. Runs on the event loop's thread. */
 #ifndef KW_META_API_CONNECTION_H
 #define KW_META_API_CONNECTION_H
 
 #include "meta/api/call.h"
-
-extern const struct kw_api_feature kw_connection_feature, kw_help_feature;
 
 /* Compares in constant time. */
 bool kw_api_secret_equals(const char *secret, const struct kw_arg *given);

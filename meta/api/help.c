@@ -1,7 +1,7 @@
 /* COMMAND and the HELP subcommands, which are generated from the command table. */
 #include <string.h>
 
-#include "meta/api/connection.h"
+#include "meta/api/call.h"
 
 static const char *flag_of(const struct kw_api_command *row) {
     return row->kind == KW_API_WRITE ? "write" : row->kind == KW_API_READ ? "readonly" : "fast";

@@ -8,7 +8,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/commands/features.h"
+#include "meta/api/call.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/machine/machine.h"
 #include "meta/proxies/script_cache.h"

@@ -7,7 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/glob.h"
-#include "meta/commands/features.h"
+#include "meta/api/call.h"
 #include "raft/pages/bytes.h"
 
 static void add_pair(void *pairs, const char *name, const char *value) {
@@ -65,13 +65,10 @@ static void handle_config_resetstat(struct kw_api_call *call) {
  */
 static struct kw_arg find_report(const struct kw_ptable_item *proxy, const struct kw_ptable_item *setting,
                                  bool *applied) {
-    const char *at = proxy->value, *end = at + proxy->value_len;
-    for (int i = 0; i < 4; i++) kw_api_next_token(&at, end); /* address, version, workers, map */
-    while (at < end && *at == ' ') at++;
-    while (at < end) {
-        const char *stop = memchr(at, ';', (size_t)(end - at));
-        struct kw_arg item = {at, (size_t)((stop ? stop : end) - at)};
-        at = stop ? stop + 1 : end;
+    struct kw_arg items = {proxy->value, proxy->value_len};
+    for (int i = 0; i < 4; i++) (void)kw_arg_cut(&items, ' '); /* address, version, workers, map */
+    while (items.len > 0) {
+        struct kw_arg item = kw_arg_cut(&items, ';');
         if (item.len <= setting->key_len || memcmp(item.data, setting->key, setting->key_len) != 0) continue;
         const char *rest = item.data + setting->key_len;
         if ((*rest != '=' && *rest != '!') || kw_digits(rest + 1, item.data + item.len) != setting->version) continue;
@@ -189,24 +186,14 @@ static void handle_cluster_config_set(struct kw_api_call *call) {
     }
 }
 
-/* Runs once per key. The reply is the number of deleted keys, or the first error. */
-static void on_key_deleted(void *ctx, int code, const struct kw_record_result *result) {
-    struct kw_api_pending *pending = ctx;
-    if (code && !pending->code) pending->code = code;
-    if (!code) pending->count += result->code == 0;
-    kw_api_batch_release(pending);
-}
-
 static void handle_cluster_config_del(struct kw_api_call *call) {
     for (size_t i = 0; i < call->arg_count; i++) {
         if (!kw_api_table_fits(call->out, KW_META_CONFIG, &call->args[i], NULL)) return;
     }
-    struct kw_api_pending *pending = kw_api_defer(call);
-    pending->waiting = (unsigned)call->arg_count + 1; /* extra reference until all are submitted */
+    struct kw_api_pending *pending = kw_api_batch_begin(call);
     for (size_t i = 0; i < call->arg_count; i++) {
         struct kw_record record = kw_record_write(KW_META_CONFIG, call->args[i], NULL, KW_EXPECT_ANY);
-        kw_api_request_id(record.request_id, call, (unsigned)i);
-        kw_api_submit_for(pending, &record, on_key_deleted);
+        kw_api_batch_add(call, &record, (unsigned)i);
     }
     kw_api_batch_release(pending);
 }

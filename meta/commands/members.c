@@ -3,7 +3,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/commands/features.h"
+#include "meta/api/call.h"
 #include "meta/status/status.h"
 
 static void handle_meta_list(struct kw_api_call *call) {

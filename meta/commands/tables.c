@@ -5,7 +5,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/commands/features.h"
+#include "meta/api/call.h"
 #include "meta/locks/state/lock.h"
 #include "meta/proxies/script_cache.h"
 

@@ -6,7 +6,7 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "meta/failover/commands.h"
+#include "meta/api/call.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
 

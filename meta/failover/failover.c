@@ -21,10 +21,9 @@ static void remap_node_states(struct kw_failover *failover, struct kw_map *map) 
         int at = kw_map_find(map, failover->map->nodes[i].id);
         if (at >= 0) fresh[at] = failover->node_states[i];
     }
-    for (unsigned i = 0; i < map->node_count; i++) fresh[i].slots = 0;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        if (map->owner[slot] >= 0) fresh[map->owner[slot]].slots++;
-    }
+    unsigned *slots = kw_map_slot_counts(map);
+    for (unsigned i = 0; i < map->node_count; i++) fresh[i].slots = slots[i];
+    kw_free(slots);
     kw_free(failover->node_states);
     kw_map_unref(failover->map);
     failover->node_states = fresh;

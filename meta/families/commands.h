@@ -6,8 +6,6 @@
 #include "meta/api/call.h"
 #include "meta/families/move.h"
 
-extern const struct kw_api_feature kw_families_feature;
-
 enum { KW_FAMILIES_PAUSE_MS = 2000 }; /* for an operator without FORCE; well below the default request-timeout */
 
 /* Returns the active families, which are borrowed until the next entry is applied. */

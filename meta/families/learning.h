@@ -4,8 +4,6 @@
 
 #include "meta/api/call.h"
 
-extern const struct kw_api_feature kw_learning_feature;
-
 /* KEYWAY FAMILY LEARN, and DEL for a learned family. */
 void kw_learning_handle_learn(struct kw_api_call *call);
 void kw_learning_handle_del(struct kw_api_call *call);

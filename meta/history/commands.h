@@ -5,8 +5,6 @@
 #include "meta/api/call.h"
 #include "meta/history/state/history.h"
 
-extern const struct kw_api_feature kw_history_feature;
-
 /* Writes the newest `count` events as in KEYWAY HISTORY. */
 void kw_api_recent_events(struct kw_api_call *call, uint64_t count);
 

@@ -5,8 +5,6 @@
 #include "meta/api/call.h"
 #include "meta/locks/state/lock.h"
 
-extern const struct kw_api_feature kw_lock_feature, kw_lock_info_feature;
-
 struct kw_api_lock_args {
     struct kw_lock_request request; /* points into the arguments */
     struct kw_arg req;              /* the REQ option; empty if absent */

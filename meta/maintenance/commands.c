@@ -2,11 +2,10 @@
  * KEYWAY NODECONFIG: the Redis settings that clients have changed with CONFIG SET through a proxy. The leader reapplies
  * them to nodes that restart or join (meta/maintenance/maintenance.h).
  */
-#include "meta/maintenance/commands.h"
-
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/nodes/node_config.h"
+#include "meta/api/call.h"
 
 static void handle_list(struct kw_api_call *call) {
     struct kw_ptable_item item;
@@ -19,31 +18,17 @@ static void handle_list(struct kw_api_call *call) {
     kw_api_list_write_map(&pairs, call->out, call->resp);
 }
 
-/* Replies after the last record, with the number of settings that were written or deleted, or with the first error. */
-static void on_written(void *ctx, int code, const struct kw_record_result *result) {
-    struct kw_api_pending *pending = ctx;
-    if (!code && result->code != KW_EUNKNOWN) {
-        code = result->code;
-        pending->count++;
-    }
-    if (!pending->code) pending->code = code;
-    kw_api_batch_release(pending);
-}
-
 /* Submits a record for each name. A PUT takes its value from the argument after the name. */
-static void write_settings(struct kw_api_call *call, enum kw_record_type type) {
-    struct kw_api_pending *pending = kw_api_defer(call);
+static void write_settings(struct kw_api_call *call) {
+    struct kw_api_pending *pending = kw_api_batch_begin(call);
     struct kw_str name = {0};
-    bool has_values = type == KW_RECORD_PUT;
-    pending->waiting = 1; /* until all are submitted */
+    bool has_values = call->command->variant == KW_RECORD_PUT;
     for (size_t i = 0; i < call->arg_count; i += has_values ? 2 : 1) {
         kw_node_config_canonical_name(&name, &call->args[i]);
         struct kw_record record = kw_record_write(KW_META_NODE_CONFIG, (struct kw_arg){name.data, name.len},
                                                   has_values ? &call->args[i + 1] : NULL, KW_EXPECT_ANY);
-        kw_api_request_id(record.request_id, call, (unsigned)i);
         if (kw_record_check(&record) == 0) {
-            pending->waiting++;
-            kw_api_submit_for(pending, &record, on_written);
+            kw_api_batch_add(call, &record, (unsigned)i);
         } else if (has_values) {
             pending->code = KW_EINVALID;
         }
@@ -70,20 +55,16 @@ static void handle_set(struct kw_api_call *call) {
     if (map->node_count == 0) {
         kw_str_resp_int(call->out, 0); /* CONFIG SET must keep working without a cluster */
     } else {
-        write_settings(call, KW_RECORD_PUT);
+        write_settings(call);
     }
-}
-
-static void handle_del(struct kw_api_call *call) {
-    write_settings(call, KW_RECORD_DELETE);
 }
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|nodeconfig", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"keyway|nodeconfig|del", -4, KW_API_WRITE, 0, handle_del, 0, "<name> [<name> ...]", "Forget stored Redis settings. The nodes keep their current values."},
+    {"keyway|nodeconfig|del", -4, KW_API_WRITE, 0, write_settings, KW_RECORD_DELETE, "<name> [<name> ...]", "Forget stored Redis settings. The nodes keep their current values."},
     {"keyway|nodeconfig|list", 3, KW_API_READ, 0, handle_list, 0, "", "Return the Redis settings that are reapplied to nodes that restart or join."},
-    {"keyway|nodeconfig|set", -5, KW_API_WRITE, 0, handle_set, 0, "<name> <value> [<name> <value> ...]", "Store Redis settings that a proxy has applied to the nodes. Used by proxies."},
+    {"keyway|nodeconfig|set", -5, KW_API_WRITE, 0, handle_set, KW_RECORD_PUT, "<name> <value> [<name> <value> ...]", "Store Redis settings that a proxy has applied to the nodes. Used by proxies."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_node_config_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

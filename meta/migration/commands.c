@@ -8,9 +8,9 @@
 #include "base/base.h"
 #include "cluster/migration/rebalance.h"
 #include "cluster/nodes/server_module.h"
+#include "meta/api/call.h"
 #include "meta/failover/missing_module.h"
 #include "meta/families/learning.h"
-#include "meta/migration/commands.h"
 #include "meta/migration/migrator.h"
 #include "meta/state/operations.h"
 

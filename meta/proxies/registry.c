@@ -27,7 +27,6 @@ struct proxy_state {
     uint64_t acks[KW_PROXY_ACK_COUNT]; /* versions */
     uint64_t expired_version;          /* of the record whose deletion was submitted, or 0 */
     bool registered;                   /* registered with this leader; otherwise at_ms is its election */
-    size_t id_len;
     char id[];
 };
 
@@ -45,15 +44,9 @@ static struct proxy_state *state_get(struct kw_api *api, const void *id, size_t 
     if (state) return state;
     state = kw_calloc(1, sizeof(*state) + len);
     memcpy(state->id, id, len);
-    state->id_len = len;
     state->at_ms = uv_now(api->loop);
     kw_table_add(state_table(api), &state->node, state->id, len);
     return state;
-}
-
-static void state_free(struct kw_api *api, struct proxy_state *state) {
-    kw_table_remove(state_table(api), &state->node);
-    kw_free(state);
 }
 
 /* ---- expiry */
@@ -69,7 +62,9 @@ static void prune_states(struct kw_api *api, const struct kw_ptable *registry) {
         struct kw_ptable_item item;
         next = kw_table_next(state_table(api), node);
         if (registry && uv_now(api->loop) - state->at_ms < RECENT_MS) continue;
-        if (!registry || !kw_ptable_get(registry, state->id, state->id_len, &item)) state_free(api, state);
+        if (registry && kw_ptable_get(registry, node->key, node->len, &item)) continue;
+        kw_table_remove(state_table(api), node);
+        kw_free(state);
     }
 }
 
@@ -89,12 +84,6 @@ static const struct proxy_state *successor(const struct kw_api *api, const struc
     return NULL;
 }
 
-static void expire_proxy(struct kw_api *api, struct proxy_state *state, const struct kw_ptable_item *item) {
-    state->expired_version = item->version;
-    /* If the proxy updates its record concurrently, the version check keeps it. */
-    kw_api_discard(api, KW_META_PROXIES, (struct kw_arg){item->key, item->key_len}, item->version);
-}
-
 static void on_tick(struct kw_api *api) {
     if (!api->leading) return;
     const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
@@ -106,7 +95,9 @@ static void on_tick(struct kw_api *api) {
         uint64_t idle_ms = now - state->at_ms;
         /* Expire a replaced proxy early, so that a crash and restart does not delay failovers for 30 seconds. */
         if (idle_ms < RECENT_MS || (idle_ms < REGISTRATION_TTL_MS && !successor(api, &item))) continue;
-        expire_proxy(api, state, &item);
+        state->expired_version = item.version;
+        /* If the proxy updates its record concurrently, the version check keeps it. */
+        kw_api_discard(api, KW_META_PROXIES, (struct kw_arg){item.key, item.key_len}, item.version);
         deletes++;
     }
     if (state_table(api)->count > kw_ptable_count(table)) prune_states(api, table);
@@ -178,9 +169,9 @@ void kw_api_proxies(struct kw_api_call *call) {
     uint64_t cursor = 0, now = uv_now(api->loop);
     kw_str_resp_array(call->out, kw_ptable_count(table));
     while (kw_ptable_next(table, &cursor, &item)) {
-        const char *at = item.value, *end = at + item.value_len;
-        struct kw_arg address = kw_api_next_token(&at, end), version = kw_api_next_token(&at, end);
-        struct kw_arg workers = kw_api_next_token(&at, end), map_version = kw_api_next_token(&at, end);
+        struct kw_arg rest = {item.value, item.value_len};
+        struct kw_arg address = kw_arg_cut(&rest, ' '), version = kw_arg_cut(&rest, ' ');
+        struct kw_arg workers = kw_arg_cut(&rest, ' '), map_version = kw_arg_cut(&rest, ' ');
         struct proxy_state *state = api->leading ? state_find(api, item.key, item.key_len) : NULL;
         kw_str_resp_map(call->out, call->resp, 9);
         kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
@@ -189,7 +180,7 @@ void kw_api_proxies(struct kw_api_call *call) {
         kw_str_resp_named_int(call->out, "workers", number_of(workers));
         kw_str_resp_named_int(call->out, "map_version", number_of(map_version));
         kw_str_resp_named_int(call->out, "idle_ms", state && state->registered ? (long long)(now - state->at_ms) : -1);
-        kw_str_resp_named_int(call->out, "draining", kw_starts_with(at, (size_t)(end - at), " draining;"));
+        kw_str_resp_named_int(call->out, "draining", kw_starts_with(rest.data, rest.len, "draining;"));
         kw_str_resp_named_int(call->out, "sentinel_port", number_of(kw_proxy_record_item(&item, "sentinel")));
         struct kw_arg user = kw_proxy_record_item(&item, "user");
         kw_api_pair_bulk(call->out, "user", user.data, user.len);

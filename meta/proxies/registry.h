@@ -4,8 +4,6 @@
 
 #include "meta/api/call.h"
 
-extern const struct kw_api_feature kw_proxies_feature;
-
 /* The versioned events that a proxy acknowledges. */
 enum kw_proxy_ack {
     KW_PROXY_FENCED,  /* it no longer uses the primary that this failover replaces */

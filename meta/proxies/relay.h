@@ -4,7 +4,6 @@
 
 #include "meta/api/call.h"
 
-extern const struct kw_api_feature kw_relay_feature;
 /* Makes this connection the one that gets the proxy's questions. Copies the ID. */
 void kw_api_relay_attach(struct kw_api_session *session, struct kw_arg proxy_id);
 

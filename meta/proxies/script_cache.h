@@ -4,8 +4,6 @@
 
 #include "meta/api/call.h"
 
-extern const struct kw_api_feature kw_scripts_feature;
-
 /* The cache evicts down to 16 MiB once per second. This limit holds when scripts arrive faster than that. */
 enum { KW_SCRIPT_CACHE_BYTES_MAX = 24 * 1024 * 1024 };
 

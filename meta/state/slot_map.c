@@ -142,6 +142,28 @@ bool kw_map_owns_slots(const struct kw_map *map, int node) {
     return false;
 }
 
+unsigned *kw_map_slot_counts(const struct kw_map *map) {
+    unsigned *counts = kw_calloc(map->node_count + 1, sizeof(*counts));
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (map->owner[slot] >= 0) counts[map->owner[slot]]++;
+    }
+    return counts;
+}
+
+size_t kw_map_ranges(const struct kw_map *map, struct kw_map_range *out) {
+    size_t count = 0;
+    for (int slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = map->owner[slot];
+        if (owner < 0) continue;
+        if (count && out[count - 1].last == slot - 1 && out[count - 1].owner == owner) {
+            out[count - 1].last = slot;
+        } else {
+            out[count++] = (struct kw_map_range){slot, slot, owner};
+        }
+    }
+    return count;
+}
+
 static int compare_id(const void *id, const void *node) {
     return strcmp(id, ((const struct kw_map_node *)node)->id);
 }
@@ -226,38 +248,17 @@ struct kw_map *kw_map_move(const struct kw_map *map, const struct kw_slot_set *s
  * The map is formatted as a CLUSTER NODES reply, so that the topology parser can read maps too.
  */
 
-/* Consecutive slots with the same owner. */
-struct run {
-    unsigned first, last;
-    int next; /* the owner's next run, or -1 */
-};
-
-/* Returns all owned runs, and sets `*head` to each node's first run. The caller frees both arrays. */
-static struct run *find_runs(const struct kw_map *map, int **head) {
-    struct run *runs = kw_malloc(KW_SLOT_COUNT * sizeof(*runs));
-    int count = 0;
-    *head = kw_malloc(map->node_count * sizeof(**head));
-    for (unsigned i = 0; i < map->node_count; i++) (*head)[i] = -1;
-    for (unsigned end = KW_SLOT_COUNT, slot; end > 0; end = slot) { /* backward, so the lists are ascending */
-        int owner = map->owner[end - 1];
-        for (slot = end - 1; slot > 0 && map->owner[slot - 1] == owner;) slot--;
-        if (owner < 0) continue;
-        runs[count] = (struct run){slot, end - 1, (*head)[owner]};
-        (*head)[owner] = count++;
-    }
-    return runs;
-}
-
-static void write_slots(struct kw_str *out, const struct run *runs, int nth) {
-    for (; nth >= 0; nth = runs[nth].next) {
-        kw_str_printf(out, " %u", runs[nth].first);
-        if (runs[nth].last > runs[nth].first) kw_str_printf(out, "-%u", runs[nth].last);
+static void write_slots(struct kw_str *out, const struct kw_map_range *ranges, size_t count, int owner) {
+    for (const struct kw_map_range *range = ranges; range < ranges + count; range++) {
+        if (range->owner != owner) continue;
+        kw_str_printf(out, " %d", range->first);
+        if (range->last > range->first) kw_str_printf(out, "-%d", range->last);
     }
 }
 
 void kw_map_nodes_text(struct kw_str *out, const struct kw_map *map, unsigned self) {
-    int *head;
-    struct run *runs = find_runs(map, &head);
+    struct kw_map_range *ranges = kw_malloc(KW_SLOT_COUNT * sizeof(*ranges));
+    size_t range_count = kw_map_ranges(map, ranges);
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_map_node *node = &map->nodes[i];
         bool follows = !node->primary && node->primary_index >= 0;
@@ -267,11 +268,10 @@ void kw_map_nodes_text(struct kw_str *out, const struct kw_map *map, unsigned se
         if (follows && node->sync) kw_str_printf(out, ",%s", kw_sync_name(node->sync));
         kw_str_printf(out, " %s 0 0 %llu connected", follows ? map->nodes[node->primary_index].id : "-",
                       (unsigned long long)node->config_epoch);
-        write_slots(out, runs, head[i]);
+        if (node->primary) write_slots(out, ranges, range_count, (int)i);
         kw_str_append_text(out, "\n");
     }
-    kw_free(runs);
-    kw_free(head);
+    kw_free(ranges);
 }
 
 struct kw_topo_view *kw_map_view(const struct kw_map *map) {

@@ -65,6 +65,16 @@ int kw_map_patch(struct kw_map **out, const struct kw_map *from, const void *byt
 int kw_map_find(const struct kw_map *map, const char *id);
 /* Returns true if the node at that index owns a slot, and false for -1. */
 bool kw_map_owns_slots(const struct kw_map *map, int node);
+/* Returns the number of slots that each node owns. The caller frees the array. */
+unsigned *kw_map_slot_counts(const struct kw_map *map);
+
+/* A range of consecutive slots with one owner. */
+struct kw_map_range {
+    int first, last, owner;
+};
+/* Fills `out`, of capacity KW_SLOT_COUNT, with the map's slot ranges in order. Returns their count. */
+size_t kw_map_ranges(const struct kw_map *map, struct kw_map_range *out);
+
 /*
  * Returns a new map after a failover. Replica `to` gets its primary's slots and a new epoch, and the rest of the shard
  * replicates from it. `from` is the replaced primary, or -1 if it is unknown. If `dead`, it is marked as failed until

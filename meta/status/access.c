@@ -7,7 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "meta/failover/failover.h"
-#include "meta/status/health.h"
+#include "meta/status/status.h"
 
 enum { CHECK_TIMEOUT_MS = 2000 };
 

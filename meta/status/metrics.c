@@ -12,7 +12,7 @@
 #include "meta/locks/quota.h"
 #include "meta/maintenance/maintenance.h"
 #include "meta/state/operations.h"
-#include "meta/status/health.h"
+#include "meta/status/failover_readiness.h"
 #include "meta/status/site.h"
 #include "meta/status/status.h"
 
@@ -27,11 +27,9 @@ static uint64_t count_warnings(const struct kw_api *api) {
 }
 
 static uint64_t slots_to_move(const struct kw_api *api) {
-    struct kw_ptable_item item;
-    struct kw_migration_op op;
-    if (!kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item) || !kw_operation_is_running(&item)) return 0;
-    if (!kw_migration_op_parse(&op, item.value, item.value_len)) return 0;
-    uint64_t slots = op.total - op.moved - op.skipped;
+    struct kw_migration_op op = {0};
+    bool runs = kw_operations_read_migration(&op, kw_api_state(api)) && op.step != KW_MIGRATION_ENDED;
+    uint64_t slots = runs ? op.total - op.moved - op.skipped : 0;
     kw_migration_op_deinit(&op);
     return slots;
 }
@@ -110,7 +108,8 @@ static void write_backup_age(const struct kw_api *api, struct kw_exposition *e) 
         kw_expose_value(e, now_s > taken_s ? now_s - taken_s : 0);
 }
 
-void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
+void kw_api_metrics(void *ctx, struct kw_exposition *e) {
+    const struct kw_api *api = ctx;
     const struct kw_meta_state *state = kw_api_state(api);
     const struct kw_map *map = kw_meta_state_map(state);
     struct kw_raft_node_stats stats;

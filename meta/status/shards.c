@@ -4,55 +4,29 @@
 #include "base/base.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
-#include "meta/status/health.h"
+#include "meta/status/failover_readiness.h"
 #include "meta/status/status.h"
 #include "meta/topology/observer.h"
-
-size_t kw_api_ranges(const struct kw_map *map, struct kw_api_range *out) {
-    size_t count = 0;
-    for (int slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int owner = map->owner[slot];
-        if (owner < 0) continue;
-        if (count && out[count - 1].last == slot - 1 && out[count - 1].owner == owner) {
-            out[count - 1].last = slot;
-        } else {
-            out[count++] = (struct kw_api_range){slot, slot, owner};
-        }
-    }
-    return count;
-}
 
 /* The map with per-node totals, built for one call. */
 struct map_summary {
     const struct kw_map *map;
-    struct kw_api_range *ranges; /* owned */
+    struct kw_map_range *ranges; /* owned */
     size_t range_count;
     unsigned *shard_ids; /* owned; one per node */
-    struct node_totals {
-        unsigned slots, runs, replicas;
-    } * totals; /* owned; one per node */
+    unsigned *slots;     /* owned; the count of each node */
 };
 
-static void summary_init(struct map_summary *summary, const struct kw_api *api) {
+static struct map_summary summarize(const struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
-    *summary = (struct map_summary){.map = map, .shard_ids = kw_meta_state_shard_ids(kw_api_state(api))};
-    summary->ranges = kw_calloc(KW_SLOT_COUNT, sizeof(*summary->ranges));
-    summary->totals = kw_calloc(map->node_count + 1, sizeof(*summary->totals));
-    summary->range_count = kw_api_ranges(map, summary->ranges);
-    for (size_t i = 0; i < summary->range_count; i++) {
-        const struct kw_api_range *range = &summary->ranges[i];
-        summary->totals[range->owner].runs++;
-        summary->totals[range->owner].slots += (unsigned)(range->last - range->first + 1);
-    }
-    for (unsigned i = 0; i < map->node_count; i++) {
-        const struct kw_map_node *node = &map->nodes[i];
-        if (!node->primary && node->primary_index >= 0) summary->totals[node->primary_index].replicas++;
-    }
+    struct kw_map_range *ranges = kw_calloc(KW_SLOT_COUNT, sizeof(*ranges));
+    return (struct map_summary){map, ranges, kw_map_ranges(map, ranges), kw_meta_state_shard_ids(kw_api_state(api)),
+                                kw_map_slot_counts(map)};
 }
 
 static void summary_deinit(struct map_summary *summary) {
     kw_free(summary->ranges);
-    kw_free(summary->totals);
+    kw_free(summary->slots);
     kw_free(summary->shard_ids);
 }
 
@@ -60,15 +34,32 @@ static bool is_replica_of(const struct kw_map_node *node, unsigned primary) {
     return !node->primary && node->primary_index == (int)primary;
 }
 
+static void write_ranges(struct kw_str *out, const struct map_summary *summary, unsigned primary) {
+    struct kw_api_list list = {0};
+    for (size_t i = 0; i < summary->range_count; i++) {
+        if (summary->ranges[i].owner != (int)primary) continue;
+        kw_str_resp_array(&list.items, 2);
+        kw_str_resp_int(&list.items, summary->ranges[i].first);
+        kw_str_resp_int(&list.items, summary->ranges[i].last);
+        list.count++;
+    }
+    kw_api_list_write(&list, out);
+}
+
+static void write_replicas(struct kw_api_call *call, const struct kw_map *map, unsigned primary, bool only_in_sync) {
+    struct kw_api_list list = {0};
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        if (is_replica_of(node, primary) && (!only_in_sync || kw_api_sync(call->api, node) == KW_SYNC_IN))
+            kw_api_list_printf(&list, "%s", kw_api_node_address(node).text);
+    }
+    kw_api_list_write(&list, call->out);
+}
+
 static void add_exposure(struct kw_api_call *call, const struct kw_map *map, unsigned primary) {
     struct kw_api_exposure exposure = kw_api_exposure(call->api, primary);
     struct kw_str text = {0};
     kw_str_resp_text(call->out, "in_sync");
-    kw_str_resp_array(call->out, exposure.in_sync);
-    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
-        if (is_replica_of(node, primary) && kw_api_sync(call->api, node) == KW_SYNC_IN)
-            kw_str_resp_text(call->out, kw_api_node_address(node).text);
-    }
+    write_replicas(call, map, primary, true);
     kw_str_resp_named_text(call->out, "blocked", exposure.blocked ? exposure.blocked : "");
     kw_str_resp_named_int(call->out, "loss_bytes", exposure.loss_bytes);
     kw_str_resp_named_int(call->out, "stale_ms", exposure.stale_ms);
@@ -84,20 +75,10 @@ static void add_shard(struct kw_api_call *call, const struct map_summary *summar
     kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
     kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
     kw_str_resp_text(call->out, "slots");
-    kw_str_resp_array(call->out, summary->totals[index].runs);
-    for (size_t i = 0; i < summary->range_count; i++) {
-        if (summary->ranges[i].owner != (int)index) continue;
-        kw_str_resp_array(call->out, 2);
-        kw_str_resp_int(call->out, summary->ranges[i].first);
-        kw_str_resp_int(call->out, summary->ranges[i].last);
-    }
-    kw_str_resp_named_int(call->out, "slot_count", summary->totals[index].slots);
+    write_ranges(call->out, summary, index);
+    kw_str_resp_named_int(call->out, "slot_count", summary->slots[index]);
     kw_str_resp_text(call->out, "replicas");
-    kw_str_resp_array(call->out, summary->totals[index].replicas);
-    for (unsigned i = 0; i < summary->map->node_count; i++) {
-        if (!is_replica_of(&summary->map->nodes[i], index)) continue;
-        kw_str_resp_text(call->out, kw_api_node_address(&summary->map->nodes[i]).text);
-    }
+    write_replicas(call, summary->map, index, false);
     add_exposure(call, summary->map, index);
     kw_str_resp_text(call->out, "warnings");
     kw_api_shard_warnings(call->api, index, call->out);
@@ -109,17 +90,16 @@ static void add_shard(struct kw_api_call *call, const struct map_summary *summar
 static int next_shard(const struct map_summary *summary, unsigned after) {
     int next = -1;
     for (unsigned i = 0; i < summary->map->node_count; i++) {
-        if (summary->totals[i].slots == 0 || summary->shard_ids[i] <= after) continue;
+        if (summary->slots[i] == 0 || summary->shard_ids[i] <= after) continue;
         if (next < 0 || summary->shard_ids[i] < summary->shard_ids[next]) next = (int)i;
     }
     return next;
 }
 
 void kw_api_shards(struct kw_api_call *call) {
-    struct map_summary summary;
+    struct map_summary summary = summarize(call->api);
     size_t shards = 0;
-    summary_init(&summary, call->api);
-    for (unsigned i = 0; i < summary.map->node_count; i++) shards += summary.totals[i].slots > 0;
+    for (unsigned i = 0; i < summary.map->node_count; i++) shards += summary.slots[i] > 0;
     kw_str_resp_array(call->out, shards);
     for (int i = next_shard(&summary, 0); i >= 0; i = next_shard(&summary, summary.shard_ids[i]))
         add_shard(call, &summary, (unsigned)i);
@@ -144,9 +124,8 @@ static void add_observed(struct kw_api_call *call, const struct kw_map_node *nod
 }
 
 void kw_api_nodes(struct kw_api_call *call) {
-    struct map_summary summary;
+    struct map_summary summary = summarize(call->api);
     kw_observer_refresh(call->api->observer); /* keyway-cli polls this while a node joins or leaves */
-    summary_init(&summary, call->api);
     kw_str_resp_array(call->out, summary.map->node_count);
     for (unsigned i = 0; i < summary.map->node_count; i++) {
         const struct kw_map_node *node = &summary.map->nodes[i];
@@ -157,7 +136,7 @@ void kw_api_nodes(struct kw_api_call *call) {
         kw_str_resp_named_text(call->out, "role", node->primary ? "primary" : "replica");
         kw_str_resp_named_text(call->out, "primary", has_primary ? summary.map->nodes[node->primary_index].id : "");
         kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
-        kw_str_resp_named_int(call->out, "slots", summary.totals[i].slots);
+        kw_str_resp_named_int(call->out, "slots", summary.slots[i]);
         kw_str_resp_named_int(call->out, "failed", node->failed);
         kw_str_resp_named_text(call->out, "sync", node->primary ? "" : kw_sync_name(kw_api_sync(call->api, node)));
         kw_str_resp_named_int(call->out, "stale_ms", kw_api_stale_ms(call->api, node));
@@ -167,27 +146,28 @@ void kw_api_nodes(struct kw_api_call *call) {
     summary_deinit(&summary);
 }
 
-static void add_endpoint(struct kw_str *out, const struct kw_map_node *node) {
-    kw_str_resp_array(out, 3);
-    kw_str_resp_text(out, node->host);
-    kw_str_resp_int(out, node->port);
-    kw_str_resp_text(out, node->id);
+static void add_endpoint(struct kw_api_list *list, const struct kw_map_node *node) {
+    kw_str_resp_array(&list->items, 3);
+    kw_str_resp_text(&list->items, node->host);
+    kw_str_resp_int(&list->items, node->port);
+    kw_str_resp_text(&list->items, node->id);
+    list->count++;
 }
 
 static void handle_slots(struct kw_api_call *call) {
-    struct map_summary summary;
-    summary_init(&summary, call->api);
+    struct map_summary summary = summarize(call->api);
     kw_str_resp_array(call->out, summary.range_count);
     for (size_t i = 0; i < summary.range_count; i++) {
-        const struct kw_api_range *range = &summary.ranges[i];
+        const struct kw_map_range *range = &summary.ranges[i];
         unsigned owner = (unsigned)range->owner;
-        kw_str_resp_array(call->out, 3 + summary.totals[owner].replicas);
-        kw_str_resp_int(call->out, range->first);
-        kw_str_resp_int(call->out, range->last);
-        add_endpoint(call->out, &summary.map->nodes[owner]);
-        for (unsigned n = 0; n < summary.map->node_count && summary.totals[owner].replicas; n++) {
-            if (is_replica_of(&summary.map->nodes[n], owner)) add_endpoint(call->out, &summary.map->nodes[n]);
+        struct kw_api_list entry = {.count = 2};
+        kw_str_resp_int(&entry.items, range->first);
+        kw_str_resp_int(&entry.items, range->last);
+        add_endpoint(&entry, &summary.map->nodes[owner]);
+        for (unsigned n = 0; n < summary.map->node_count; n++) {
+            if (is_replica_of(&summary.map->nodes[n], owner)) add_endpoint(&entry, &summary.map->nodes[n]);
         }
+        kw_api_list_write(&entry, call->out);
     }
     summary_deinit(&summary);
 }

@@ -97,10 +97,6 @@ static void gather(void *ctx, enum kw_site_content content, kw_site_gathered_fn 
     done(arg, api->raft_node != NULL);
 }
 
-static void write_metrics(void *ctx, struct kw_exposition *e) {
-    kw_api_metrics(ctx, e);
-}
-
 /* Appends `prefix`, and then the reply of a command without arguments as JSON. */
 static void append_reply(struct kw_str *json, const char *prefix, struct kw_api *api, kw_api_handler *handler) {
     struct kw_str reply = {0};
@@ -119,8 +115,8 @@ static void write_status(void *ctx, struct kw_str *json) {
 }
 
 int kw_api_open_site(struct kw_api *api, char *why, size_t why_size) {
-    static const struct kw_site_source source = {"keyway-meta", authorize,     not_ready_reason,
-                                                 gather,        write_metrics, write_status};
+    static const struct kw_site_source source = {"keyway-meta", authorize,      not_ready_reason,
+                                                 gather,        kw_api_metrics, write_status};
     const struct kw_meta_settings *settings = api->options.settings;
     struct kw_site_options options = {
         .settings = &settings->metrics,

@@ -8,14 +8,13 @@
 #include "base/metrics/exposition.h"
 #include "meta/api/call.h"
 
-extern const struct kw_api_feature kw_site_feature, kw_reports_feature;
-
 /* ---- site.c */
 /* Opens `metrics-port`, which is closed with the API. Returns as kw_site_open does. */
 int kw_api_open_site(struct kw_api *api, char *why, size_t why_size);
 
 /* ---- metrics.c */
-void kw_api_metrics(struct kw_api *api, struct kw_exposition *e);
+/* `ctx` is the API. */
+void kw_api_metrics(void *ctx, struct kw_exposition *e);
 
 /* ---- proxy_reports.c */
 /* Requests new reports from the proxies. They arrive asynchronously. */

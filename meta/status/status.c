@@ -1,11 +1,16 @@
-/* KEYWAY STATUS and OPS: this node's role and counts, and the operations that are running. */
+/*
+ * KEYWAY STATUS and OPS: this node's role and counts, and the operations that are running. KEYWAY PROBLEMS lists the
+ * maintenance steps that keep failing.
+ */
 
 #include "meta/status/status.h"
+#include "base/alloc.h"
 #include "base/base.h"
 #include "meta/failover/failover.h"
 #include "meta/migration/migrator.h"
+#include "meta/proxies/registry.h"
 #include "meta/state/operations.h"
-#include "meta/status/health.h"
+#include "meta/status/failover_readiness.h"
 
 void kw_api_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp) {
     kw_str_resp_array(out, stats->member_count);
@@ -31,18 +36,70 @@ unsigned kw_api_op_count(const struct kw_api *api) {
     return count;
 }
 
+unsigned kw_api_unavailable_slots(const struct kw_api *api) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    unsigned count = 0;
+    if (map->node_count == 0) return 0;
+    bool *down = kw_calloc(map->node_count, sizeof(*down));
+    for (unsigned i = 0; i < map->node_count; i++) down[i] = kw_failover_is_outage(api->failover, map->nodes[i].id);
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) count += map->owner[slot] < 0 || down[map->owner[slot]];
+    kw_free(down);
+    return count;
+}
+
+/* Appends a message if a proxy's 'durable' setting makes it reject the writes to some shards. */
+static void add_durability_problems(const struct kw_api *api, struct kw_api_list *list) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    unsigned needed = kw_api_proxies_durable(api), count = 0;
+    const struct kw_map_node *first = NULL;
+    for (unsigned i = 0; i < map->node_count && needed; i++) {
+        const struct kw_probe *probe = kw_failover_probe(api->failover, map->nodes[i].id);
+        if (!probe || !probe->info_ms || probe->info.replicas >= needed || !kw_map_owns_slots(map, (int)i)) continue;
+        if (count++ == 0) first = &map->nodes[i];
+    }
+    if (!first) return;
+    kw_api_list_printf(
+        list,
+        "Too few replicas are connected for 'durable %u' in %u shard%s, such as that of primary %s. Such "
+        "writes there fail with NOREPLICAS. Add or restart replicas, or lower 'durable'.",
+        needed, count, count == 1 ? "" : "s", kw_api_node_address(first).text);
+}
+
+static void add_restart_risks(const struct kw_api *api, struct kw_api_list *list) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        const struct kw_probe *probe = kw_failover_probe(api->failover, node->id);
+        if (!probe || !probe->access.restart_risk) continue;
+        kw_api_list_printf(list, "Redis node %s would lose data at its next start. %s", kw_api_node_address(node).text,
+                           probe->access.restart_risk);
+    }
+}
+
+/* Writes what keeps shards from accepting writes, restarting or failing over safely. */
+static void write_shard_problems(struct kw_api_call *call) {
+    struct kw_api_list list = {0};
+    kw_api_node_problems(call->api, KW_PROBLEM_WRITES, KW_PROBLEM_WRITES, &list);
+    add_restart_risks(call->api, &list);
+    kw_api_unprotected_shards(call->api, &list);
+    kw_api_list_write(&list, call->out);
+}
+
+static void handle_problems(struct kw_api_call *call) {
+    struct kw_api_list messages = {0};
+    kw_api_node_problems(call->api, 0, KW_PROBLEM_WRITES - 1, &messages);
+    kw_api_list_write(&messages, call->out);
+}
+
 static void status_cluster(struct kw_api_call *call) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     const struct kw_map *map = kw_meta_state_map(state);
     long long shards = 0, slots = 0;
-    bool owns[KW_TOPO_NODES_MAX] = {0};
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int owner = map->owner[slot];
-        slots += owner >= 0;
-        if (owner < 0 || owner >= KW_TOPO_NODES_MAX || owns[owner]) continue;
-        owns[owner] = true;
-        shards++;
+    unsigned *counts = kw_map_slot_counts(map);
+    for (unsigned i = 0; i < map->node_count; i++) {
+        shards += counts[i] > 0;
+        slots += counts[i];
     }
+    kw_free(counts);
     kw_str_resp_named_int(call->out, "map_version", (long long)map->version);
     kw_str_resp_named_int(call->out, "attached", map->node_count > 0);
     kw_str_resp_named_int(call->out, "shards", shards);
@@ -75,11 +132,10 @@ void kw_api_status(struct kw_api_call *call) {
     kw_str_resp_text(call->out, "problems");
     struct kw_api_list problems = {0};
     problems.count = kw_failover_problems(call->api->failover, &problems.items);
-    kw_api_durability_problems(call->api, &problems);
+    add_durability_problems(call->api, &problems);
     kw_api_list_write(&problems, call->out);
     kw_str_resp_text(call->out, "shard_problems");
-    problems = kw_api_shard_problems(call->api);
-    kw_api_list_write(&problems, call->out);
+    write_shard_problems(call);
     kw_str_resp_text(call->out, "warnings");
     struct kw_api_list warnings = kw_api_warnings(call->api);
     kw_api_list_write(&warnings, call->out);
@@ -114,20 +170,20 @@ void kw_api_ops(struct kw_api_call *call) {
     kw_str_resp_array(call->out, ended ? kw_ptable_count(table) - running : running);
     while (kw_ptable_next(table, &cursor, &item)) {
         if (kw_operation_is_running(&item) == ended) continue;
-        const char *at = item.value, *end = at + item.value_len;
-        struct kw_arg kind = kw_api_next_token(&at, end), step = kw_api_next_token(&at, end);
-        if (at < end) at++;
+        struct kw_arg rest = {item.value, item.value_len};
+        struct kw_arg kind = kw_arg_cut(&rest, ' '), step = kw_arg_cut(&rest, ' ');
         kw_str_resp_map(call->out, call->resp, 4);
         kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
         kw_api_pair_bulk(call->out, "kind", kind.data, kind.len);
         kw_api_pair_bulk(call->out, "step", step.data, step.len);
-        add_detail(call, at, (size_t)(end - at), kw_arg_is(&kind, "move"));
+        add_detail(call, rest.data, rest.len, kw_arg_is(&kind, "move"));
     }
 }
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|ops", -2, KW_API_READ, 0, kw_api_ops, 0, "[ENDED]", "List the running operations. ENDED returns the result of the last slot migration instead."},
+    {"keyway|problems", 2, KW_API_READ, 0, handle_problems, 0, "", "List the maintenance steps that Redis nodes keep rejecting. Only the leader knows them."},
     {"keyway|status", 2, KW_API_READ, 0, kw_api_status, 0, "", "Return this node's role, the members of the service, cluster totals and warnings."},
 };
 /* clang-format on */

@@ -3,21 +3,29 @@
 #define KW_META_STATUS_STATUS_H
 
 #include "meta/api/call.h"
-
-extern const struct kw_api_feature kw_info_feature, kw_map_feature, kw_status_feature;
+#include "meta/maintenance/maintenance.h"
 
 /* ---- status.c */
 kw_api_handler kw_api_status, kw_api_ops;
 unsigned kw_api_op_count(const struct kw_api *api);
+/* Returns the number of slots that are unassigned, or whose primary is down or loading. 0 if no cluster is attached. */
+unsigned kw_api_unavailable_slots(const struct kw_api *api);
 void kw_api_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp);
 
 /* ---- shards.c */
 kw_api_handler kw_api_shards, kw_api_nodes;
-/* A range of consecutive slots with one owner. */
-struct kw_api_range {
-    int first, last, owner;
-};
-/* Fills `out`, of capacity KW_SLOT_COUNT, with the map's slot ranges in order. Returns their count. */
-size_t kw_api_ranges(const struct kw_map *map, struct kw_api_range *out);
+
+/* ---- warnings.c */
+/* Returns the warnings about the whole cluster. The caller frees the list. */
+struct kw_api_list kw_api_warnings(const struct kw_api *api);
+/* Writes an array of short warnings about one shard, given the index of its primary. */
+void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw_str *out);
+/* Appends a message for each kind of maintenance step from `first` to `last` that Redis nodes keep rejecting. */
+void kw_api_node_problems(const struct kw_api *api, enum kw_node_problem first, enum kw_node_problem last,
+                          struct kw_api_list *list);
+
+/* ---- access.c */
+/* Appends a message for each feature that is disabled because a node denies a command. */
+void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list);
 
 #endif

@@ -17,7 +17,8 @@
 #include "meta/history/commands.h"
 #include "meta/locks/quota.h"
 #include "meta/migration/migrator.h"
-#include "meta/status/health.h"
+#include "meta/status/failover_readiness.h"
+#include "meta/status/status.h"
 
 enum { LISTED_MAX = 4 }; /* nodes listed per message; the rest are counted */
 
@@ -145,22 +146,18 @@ static void check_shard(struct findings *all, unsigned shard) {
     if (is_up(primary) && !primary->info.aof_enabled && primary->save_points < 0) add(all, NO_PERSISTENCE, shard);
 }
 
-static void findings_init(struct findings *all, const struct kw_api *api) {
+static struct findings findings_of(const struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
-    *all = (struct findings){.api = api, .map = map};
-    all->list = kw_calloc(4 * (size_t)map->node_count + 1, sizeof(*all->list));
+    return (struct findings){api, map, kw_calloc(4 * (size_t)map->node_count + 1, sizeof(struct finding)), 0};
 }
 
 static void check_all_shards(struct findings *all) {
     const struct kw_map *map = all->map;
-    bool *owns = kw_calloc(map->node_count + 1, sizeof(*owns));
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        if (map->owner[slot] >= 0) owns[map->owner[slot]] = true;
-    }
+    unsigned *slots = kw_map_slot_counts(map);
     for (unsigned i = 0; i < map->node_count; i++) {
-        if (owns[i]) check_shard(all, i);
+        if (slots[i] > 0) check_shard(all, i);
     }
-    kw_free(owns);
+    kw_free(slots);
 }
 
 /* ---- messages */
@@ -241,15 +238,24 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
     }
 }
 
+void kw_api_node_problems(const struct kw_api *api, enum kw_node_problem first, enum kw_node_problem last,
+                          struct kw_api_list *list) {
+    for (enum kw_node_problem kind = first; kind <= last; kind++) {
+        struct kw_str message = {0};
+        if (kw_maintenance_problem(kw_failover_maintenance(api->failover), kind, &message))
+            kw_api_list_printf(list, "%s", message.data);
+        kw_str_deinit(&message);
+    }
+}
+
 struct kw_api_list kw_api_warnings(const struct kw_api *api) {
-    struct findings all;
+    struct findings all = findings_of(api);
     struct kw_api_list list = {0};
-    findings_init(&all, api);
     check_all_shards(&all);
     warn_failover_paused(&list, api);
     warn_operations(&list, api);
     kw_api_disabled_features(api, &list);
-    kw_api_node_problems(api, &list);
+    kw_api_node_problems(api, 0, KW_PROBLEM_WRITES - 1, &list);
     for (enum fault fault = 0; fault < FAULT_COUNT; fault++) warn_fault(&list, &all, fault);
     kw_quota_warnings(api, &list);
     kw_learning_warnings(api, &list);
@@ -258,9 +264,8 @@ struct kw_api_list kw_api_warnings(const struct kw_api *api) {
 }
 
 void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw_str *out) {
-    struct findings all;
+    struct findings all = findings_of(api);
     struct kw_api_list list = {0};
-    findings_init(&all, api);
     check_shard(&all, primary);
     for (size_t i = 0; i < all.count; i++) {
         kw_api_list_printf(&list, "%s %s", kw_api_node_address(&all.map->nodes[all.list[i].node]).text,

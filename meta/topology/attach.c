@@ -3,12 +3,12 @@
  * CLUSTER NODES output, and the observer keeps it up to date.
  */
 
-#include "meta/topology/attach.h"
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/family_learning/learner.h"
 #include "cluster/migration/operation_record.h"
+#include "meta/api/call.h"
 #include "meta/failover/failover.h"
 #include "meta/families/commands.h"
 #include "meta/maintenance/maintenance.h"

@@ -16,8 +16,8 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/resp/cursor.h"
+#include "meta/api/call.h"
 #include "meta/failover/failover.h"
-#include "meta/locks/prefix/commands.h"
 #include "meta/locks/prefix/scheduler.h"
 #include "meta/locks/prefix/state/emulation.h"
 

@@ -345,10 +345,10 @@ static struct kw_topology *topology(unsigned split, const char *first_owner, uns
 }
 
 static void test_ranges(void **state KW_UNUSED) {
-    static struct kw_api_range ranges[KW_SLOT_COUNT];
+    static struct kw_map_range ranges[KW_SLOT_COUNT];
     struct kw_topology *topo = topology(99, "a0", 1, 2);
     struct kw_map *map = kw_map_from_topology(topo);
-    assert_int_equal(kw_api_ranges(map, ranges), 2);
+    assert_int_equal(kw_map_ranges(map, ranges), 2);
     assert_int_equal(ranges[0].first, 0);
     assert_int_equal(ranges[0].last, 99);
     assert_int_equal(ranges[1].first, 100);
@@ -356,12 +356,12 @@ static void test_ranges(void **state KW_UNUSED) {
     assert_int_not_equal(ranges[0].owner, ranges[1].owner);
     /* An unassigned slot, then alternating owners. */
     map->owner[50] = -1;
-    assert_int_equal(kw_api_ranges(map, ranges), 3);
+    assert_int_equal(kw_map_ranges(map, ranges), 3);
     assert_int_equal(ranges[1].first, 51);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) map->owner[slot] = (int16_t)(slot % 2);
-    assert_int_equal(kw_api_ranges(map, ranges), KW_SLOT_COUNT);
+    assert_int_equal(kw_map_ranges(map, ranges), KW_SLOT_COUNT);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) map->owner[slot] = -1;
-    assert_int_equal(kw_api_ranges(map, ranges), 0);
+    assert_int_equal(kw_map_ranges(map, ranges), 0);
     kw_map_unref(map);
     kw_topology_unref(topo);
 }

@@ -1,8 +1,5 @@
-/*
- * The health of the attached cluster as this metadata node sees it. KEYWAY PROBLEMS lists the maintenance steps that
- * keep failing.
- */
-#include "meta/status/health.h"
+/* Combines the in-sync sets, the offsets that the nodes report, and the forecast of the failover planner. */
+#include "meta/status/failover_readiness.h"
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -10,21 +7,6 @@
 #include "meta/failover/failover.h"
 #include "meta/history/commands.h"
 #include "meta/history/state/history.h"
-#include "meta/maintenance/maintenance.h"
-#include "meta/proxies/registry.h"
-
-unsigned kw_api_unavailable_slots(const struct kw_api *api) {
-    const struct kw_map *map = kw_api_slot_map(api);
-    unsigned count = 0;
-    if (map->node_count == 0) return 0;
-    bool *down = kw_calloc(map->node_count, sizeof(*down));
-    for (unsigned i = 0; i < map->node_count; i++) down[i] = kw_failover_is_outage(api->failover, map->nodes[i].id);
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) count += map->owner[slot] < 0 || down[map->owner[slot]];
-    kw_free(down);
-    return count;
-}
-
-/* ---- in-sync sets */
 
 long long kw_api_offset(const struct kw_api *api, const struct kw_map_node *node) {
     const struct kw_probe *probe = kw_failover_probe(api->failover, node->id);
@@ -94,7 +76,7 @@ void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_expo
 }
 
 /* A shard whose primary is down is reported as down instead. */
-static void add_unprotected_shards(const struct kw_api *api, struct kw_api_list *list) {
+void kw_api_unprotected_shards(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_map *map = kw_api_slot_map(api);
     unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(api));
     for (unsigned i = 0; i < map->node_count && api->options.settings->failover; i++) {
@@ -119,63 +101,3 @@ static void add_unprotected_shards(const struct kw_api *api, struct kw_api_list 
     }
     kw_free(shard_ids);
 }
-
-void kw_api_durability_problems(const struct kw_api *api, struct kw_api_list *list) {
-    const struct kw_map *map = kw_api_slot_map(api);
-    unsigned needed = kw_api_proxies_durable(api), count = 0;
-    const struct kw_map_node *first = NULL;
-    for (unsigned i = 0; i < map->node_count && needed; i++) {
-        const struct kw_probe *probe = kw_failover_probe(api->failover, map->nodes[i].id);
-        if (!probe || !probe->info_ms || probe->info.replicas >= needed || !kw_map_owns_slots(map, (int)i)) continue;
-        if (count++ == 0) first = &map->nodes[i];
-    }
-    if (!first) return;
-    kw_api_list_printf(
-        list,
-        "Too few replicas are connected for 'durable %u' in %u shard%s, such as that of primary %s. Such "
-        "writes there fail with NOREPLICAS. Add or restart replicas, or lower 'durable'.",
-        needed, count, count == 1 ? "" : "s", kw_api_node_address(first).text);
-}
-
-static void add_restart_risks(const struct kw_api *api, struct kw_api_list *list) {
-    const struct kw_map *map = kw_api_slot_map(api);
-    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
-        const struct kw_probe *probe = kw_failover_probe(api->failover, node->id);
-        if (!probe || !probe->access.restart_risk) continue;
-        kw_api_list_printf(list, "Redis node %s would lose data at its next start. %s", kw_api_node_address(node).text,
-                           probe->access.restart_risk);
-    }
-}
-
-struct kw_api_list kw_api_shard_problems(const struct kw_api *api) {
-    struct kw_api_list list = {0};
-    struct kw_str text = {0};
-    if (kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, &text))
-        kw_api_list_printf(&list, "%s", text.data);
-    kw_str_deinit(&text);
-    add_restart_risks(api, &list);
-    add_unprotected_shards(api, &list);
-    return list;
-}
-
-void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list) {
-    for (enum kw_node_problem kind = 0; kind < KW_PROBLEM_WRITES; kind++) {
-        struct kw_str message = {0};
-        if (kw_maintenance_problem(kw_failover_maintenance(api->failover), kind, &message))
-            kw_api_list_printf(list, "%s", message.data);
-        kw_str_deinit(&message);
-    }
-}
-
-static void handle_problems(struct kw_api_call *call) {
-    struct kw_api_list messages = {0};
-    kw_api_node_problems(call->api, &messages);
-    kw_api_list_write(&messages, call->out);
-}
-
-/* clang-format off */
-static const struct kw_api_command commands[] = {
-    {"keyway|problems", 2, KW_API_READ, 0, handle_problems, 0, "", "List the maintenance steps that Redis nodes keep rejecting. Only the leader knows them."},
-};
-/* clang-format on */
-const struct kw_api_feature kw_health_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};
