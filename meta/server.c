@@ -323,7 +323,7 @@ static void start_leader_work(struct kw_meta_server *server) {
                                                      .affinity_ttl_s = &settings->affinity_ttl_s,
                                                      .limits = &settings->migration};
     server->migration = kw_migration_new(&server->loop, &migration_options);
-    server->leases = kw_leases_new(&server->loop, server->raft_node);
+    server->leases = kw_leases_new(&server->loop, server->raft_node, kw_lock_push_event, server->api);
 }
 
 /* Finds the conflicts that startup would find only by opening the ports. */
@@ -371,7 +371,6 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     int code = open_all(server);
     if (code) return code; /* no cleanup; the process exits */
     start_leader_work(server);
-    kw_leases_listen(server->leases, kw_lock_push_event, server->api);
     kw_api_start(server->api, server->raft_node, server->observer, server->failover, server->leases, server->migration);
     on_role(server);
     log_ready(settings);

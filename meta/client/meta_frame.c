@@ -33,6 +33,7 @@ static bool parse_fields(struct kw_meta_push *out, struct kw_resp_cursor *c, con
     for (; ok && *layout; layout++) {
         switch (*layout) {
         case 'n': ok = next_number(c, &out->number); break;
+        case 'r': ok = next_number(c, &out->term); break;
         case 'i': ok = next_number(c, &out->leader_id); break;
         case 'l': ok = next_text(c, &out->leader); break;
         case 'b': ok = next_text(c, &out->bytes); break;
@@ -42,12 +43,12 @@ static bool parse_fields(struct kw_meta_push *out, struct kw_resp_cursor *c, con
     return ok;
 }
 
-/* The layout has one letter per required field: number, leader ID, leader, bytes or text. */
+/* The layout has one letter per required field: number, leader ID, leader, Raft term, bytes or text. */
 static const struct push_type {
     const char *name, *layout;
     enum kw_meta_push_kind kind;
 } push_types[] = {
-    {"alive", "nil", KW_META_PUSH_ALIVE},    {"lock", "bt", KW_META_PUSH_LOCK},
+    {"alive", "nilr", KW_META_PUSH_ALIVE},   {"lock", "bt", KW_META_PUSH_LOCK},
     {"map", "ntb", KW_META_PUSH_MAP},        {"fence", "nb", KW_META_PUSH_FENCE},
     {"leaving", "nb", KW_META_PUSH_LEAVING}, {"flush", "n", KW_META_PUSH_FLUSH},
     {"move", "n", KW_META_PUSH_MIGRATION},   {"report", "", KW_META_PUSH_REPORT},
@@ -58,9 +59,7 @@ static const struct push_type {
 
 static int parse_push(struct kw_meta_push *out, struct kw_resp_cursor *c, const struct push_type *type,
                       uint64_t fields) {
-    size_t required = strlen(type->layout);
-    if (fields < required || !parse_fields(out, c, type->layout)) return KW_EPROTOCOL;
-    if (type->kind == KW_META_PUSH_ALIVE && fields > required && !next_number(c, &out->term)) return KW_EPROTOCOL;
+    if (fields < strlen(type->layout) || !parse_fields(out, c, type->layout)) return KW_EPROTOCOL;
     bool diff = type->kind == KW_META_PUSH_MAP && !kw_arg_equals(out->text, "full");
     if (diff && !kw_arg_equals(out->text, "diff")) return KW_EPROTOCOL;
     out->kind = diff ? KW_META_PUSH_DIFF : type->kind;

@@ -37,7 +37,7 @@ struct kw_meta_push {
     uint64_t leader_id;
     struct kw_arg leader; /* borrowed; "host:port" or empty */
     struct kw_arg text;   /* borrowed */
-    uint64_t term;        /* 0 if the node is too old to report it */
+    uint64_t term;        /* in which the node knows that leader */
 };
 
 /* Parses a push. Returns 0 or KW_EPROTOCOL. */

@@ -54,10 +54,6 @@ static const struct {
     [KW_EVENT_META_RESTORED] = {"meta-restored", "Restored the metadata from a backup (recovery epoch %0).", true},
 };
 
-static const char *event_name(enum kw_event_type type) {
-    return types[type].name;
-}
-
 const char *kw_failover_outcome_name(unsigned outcome) {
     static const char *const names[KW_FAILOVER_OUTCOMES] = {
         [KW_FAILOVER_DEAD] = "down",     [KW_FAILOVER_UNRESPONSIVE] = "unresponsive", [KW_FAILOVER_PLANNED] = "planned",
@@ -224,7 +220,7 @@ static void put_event(struct kw_str *out, int resp, const struct kw_event *event
     kw_str_resp_map(out, resp, 7);
     kw_str_resp_named_int(out, "id", (long long)event->id);
     kw_str_resp_named_int(out, "time_ms", (long long)event->time_ms);
-    kw_str_resp_named_text(out, "type", event_name(event->type));
+    kw_str_resp_named_text(out, "type", types[event->type].name);
     kw_str_resp_named_text(out, "severity", event_is_warning(event) ? "warning" : "info");
     kw_str_resp_named_int(out, "shard", event->shard);
     kw_api_pair_bulk(out, "subject", event->subject.data, event->subject.len);

@@ -396,19 +396,14 @@ void kw_leases_update(struct kw_leases *leases, bool leader) {
     arm_timer(leases);
 }
 
-void kw_leases_listen(struct kw_leases *leases, kw_lock_event_fn *fn, void *ctx) {
-    leases->listener = fn;
-    leases->listener_ctx = ctx;
-}
-
 size_t kw_leases_count(const struct kw_leases *leases) {
     return leases->count;
 }
 
-struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_raft_node *raft_node) {
-    struct kw_leases *leases = kw_calloc(1, sizeof(*leases));
-    leases->raft_node = raft_node;
-    leases->replaced = true;
+struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_raft_node *raft_node, kw_lock_event_fn *listener,
+                                void *ctx) {
+    struct kw_leases *leases = kw_malloc(sizeof(*leases));
+    *leases = (struct kw_leases){.raft_node = raft_node, .replaced = true, .listener = listener, .listener_ctx = ctx};
     uv_timer_init(loop, &leases->timer);
     leases->timer.data = leases;
     kw_lock_listen(kw_raft_node_state(raft_node), on_event, leases);

@@ -24,8 +24,11 @@ struct kw_raft_node;
 
 enum { KW_LEASES_GRACE_MS = 2000 };
 
-/* `raft_node` is borrowed. Installs its lock event listener. */
-struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_raft_node *raft_node);
+/*
+ * `raft_node` is borrowed. Installs its lock event listener, and forwards all events to `listener` (may be NULL), which
+ * runs in the middle of a state change.
+ */
+struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_raft_node *raft_node, kw_lock_event_fn *listener, void *ctx);
 
 /* Call this after entries were applied or the role changed. */
 void kw_leases_update(struct kw_leases *leases, bool leader);
@@ -45,9 +48,6 @@ bool kw_leases_cancel_wait(struct kw_leases *leases, uint64_t id, const void *ct
 /* Gives up the claim and its siblings after `ms`, unless the claim changes first. A wait ends unless a client is
  * waiting for it here. A grant is withdrawn only if it is still provisional. */
 void kw_leases_abandon(struct kw_leases *leases, uint64_t id, uint64_t ms);
-
-/* Forwards all lock events to `fn`, which runs in the middle of a state change. */
-void kw_leases_listen(struct kw_leases *leases, kw_lock_event_fn *fn, void *ctx);
 
 /* Returns the number of deadlines, including stale ones. For tests. */
 size_t kw_leases_count(const struct kw_leases *leases);

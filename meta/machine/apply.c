@@ -48,29 +48,24 @@ typedef void check_fn(const struct kw_meta_state *state, const struct kw_record 
 typedef void write_fn(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result);
 
 /*
- * Compares `expect` with the current version (0 if absent), which it stores in `result`. Rejects direct writes to the
- * lock, emulation and events tables.
+ * Checks a PUT or DELETE. Compares `expect` with the current version (0 if absent), which it stores in `result`.
+ * Rejects direct writes to the lock, emulation and events tables.
  */
-static bool expectation_holds(const struct kw_meta_state *state, const struct kw_record *record,
-                              struct kw_record_result *result) {
+static void check_table(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+                        struct kw_record_result *result) {
+    const struct kw_ptable *table = state->tables[record->table];
     struct kw_ptable_item item;
-    bool found = kw_ptable_get(state->tables[record->table], record->key, record->key_len, &item);
-    result->version = found ? item.version : 0;
+    result->version = kw_ptable_get(table, record->key, record->key_len, &item) ? item.version : 0;
     if (kw_lock_owns_table(record->table) || kw_emulation_owns_table(record->table) ||
         record->table == KW_META_EVENTS) {
         *result = (struct kw_record_result){.code = KW_EINVALID};
-        return false;
+    } else if (record->expect != KW_EXPECT_ANY && record->expect != result->version) {
+        result->code = KW_ECONFLICT;
+    } else if (result->version == 0 && record->type == KW_RECORD_DELETE) {
+        result->code = KW_EUNKNOWN;
+    } else if (result->version == 0 && kw_ptable_count(table) + group > kw_meta_tables[record->table].count_max) {
+        result->code = KW_ELIMIT;
     }
-    if (record->expect == KW_EXPECT_ANY || record->expect == result->version) return true;
-    result->code = KW_ECONFLICT;
-    return false;
-}
-
-static void check_put(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
-                      struct kw_record_result *result) {
-    size_t count = kw_ptable_count(state->tables[record->table]);
-    if (!expectation_holds(state, record, result)) return;
-    if (result->version == 0 && count + group > kw_meta_tables[record->table].count_max) result->code = KW_ELIMIT;
 }
 
 static void write_put(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result) {
@@ -79,11 +74,6 @@ static void write_put(struct kw_meta_state *state, const struct kw_record *recor
     kw_ptable_put(state->tables[record->table], record->key, record->key_len, record->value, record->value_len,
                   result->version);
     note_write(state, !is_automatic(record));
-}
-
-static void check_delete(const struct kw_meta_state *state, const struct kw_record *record, unsigned group KW_UNUSED,
-                         struct kw_record_result *result) {
-    if (expectation_holds(state, record, result) && result->version == 0) result->code = KW_EUNKNOWN;
 }
 
 static void write_delete(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result) {
@@ -95,12 +85,6 @@ static void write_delete(struct kw_meta_state *state, const struct kw_record *re
 
 /* ---- slot map ---- */
 
-static void check_detach(const struct kw_meta_state *state, const struct kw_record *record, unsigned group KW_UNUSED,
-                         struct kw_record_result *result) {
-    result->version = state->map->version;
-    if (record->expect != KW_EXPECT_ANY && record->expect != state->map->version) result->code = KW_ECONFLICT;
-}
-
 /* Returns NULL if the record's map is invalid or empty. */
 static struct kw_map *map_of(const struct kw_record *record) {
     struct kw_map *map = NULL;
@@ -111,17 +95,19 @@ static struct kw_map *map_of(const struct kw_record *record) {
     return NULL;
 }
 
-static void check_map(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+/* Checks a MAP or DETACH. */
+static void check_map(const struct kw_meta_state *state, const struct kw_record *record, unsigned group KW_UNUSED,
                       struct kw_record_result *result) {
-    check_detach(state, record, group, result);
-    if (result->code) return;
+    result->version = state->map->version;
+    if (record->expect != KW_EXPECT_ANY && record->expect != state->map->version) result->code = KW_ECONFLICT;
+    if (result->code || record->type == KW_RECORD_DETACH) return;
     struct kw_map *map = map_of(record);
     if (!map) *result = (struct kw_record_result){.code = KW_EINVALID};
     kw_map_unref(map);
 }
 
-/* Takes ownership of the reference to `map`. */
-static void replace_map(struct kw_meta_state *state, struct kw_map *map, struct kw_record_result *result) {
+static void write_map(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result) {
+    struct kw_map *map = record->type == KW_RECORD_DETACH ? kw_map_empty() : map_of(record);
     if (map->highest_epoch < state->map->highest_epoch) map->highest_epoch = state->map->highest_epoch;
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->highest_epoch < map->nodes[i].config_epoch) map->highest_epoch = map->nodes[i].config_epoch;
@@ -132,15 +118,6 @@ static void replace_map(struct kw_meta_state *state, struct kw_map *map, struct 
     state->map = map;
     result->version = map->version;
     note_write(state, true);
-}
-
-static void write_map(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result) {
-    replace_map(state, map_of(record), result);
-}
-
-static void write_detach(struct kw_meta_state *state, const struct kw_record *record KW_UNUSED,
-                         struct kw_record_result *result) {
-    replace_map(state, kw_map_empty(), result);
 }
 
 /* ---- levels, groups and locks ---- */
@@ -157,18 +134,6 @@ static void write_level(struct kw_meta_state *state, const struct kw_record *rec
     result->version = state->level;
 }
 
-static void check_lock(const struct kw_meta_state *state KW_UNUSED, const struct kw_record *record,
-                       unsigned group KW_UNUSED, struct kw_record_result *result) {
-    struct kw_lock_request request;
-    if (!kw_lock_request_read(&request, record->value, record->value_len)) result->code = KW_EINVALID;
-}
-
-static void check_emulation(const struct kw_meta_state *state KW_UNUSED, const struct kw_record *record,
-                            unsigned group KW_UNUSED, struct kw_record_result *result) {
-    struct kw_emulation_request request;
-    if (!kw_emulation_request_read(&request, record->value, record->value_len)) result->code = KW_EINVALID;
-}
-
 static void write_lock(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result) {
     uint64_t before = state->clock;
     kw_lock_apply(state, record, result);
@@ -179,7 +144,7 @@ static void write_emulation(struct kw_meta_state *state, const struct kw_record 
                             struct kw_record_result *result) {
     kw_emulation_apply(state, record, result);
     state->entry_work += result->work;
-    note_write(state, true);
+    note_write(state, result->code == 0);
 }
 
 static check_fn check_group;
@@ -189,16 +154,16 @@ static const struct action {
     check_fn *check;
     write_fn *write;
 } actions[] = {
-    [KW_RECORD_PUT] = {check_put, write_put},
-    [KW_RECORD_DELETE] = {check_delete, write_delete},
+    [KW_RECORD_PUT] = {check_table, write_put},
+    [KW_RECORD_DELETE] = {check_table, write_delete},
     [KW_RECORD_MAP] = {check_map, write_map},
-    [KW_RECORD_DETACH] = {check_detach, write_detach},
+    [KW_RECORD_DETACH] = {check_map, write_map},
     [KW_RECORD_RESTORE] = {NULL, kw_meta_apply_restore},
     [KW_RECORD_NOP] = {NULL, NULL},
     [KW_RECORD_GROUP] = {check_group, write_group},
     [KW_RECORD_LEVEL] = {NULL, write_level},
-    [KW_RECORD_LOCK] = {check_lock, write_lock},
-    [KW_RECORD_EMULATION] = {check_emulation, write_emulation},
+    [KW_RECORD_LOCK] = {NULL, write_lock},
+    [KW_RECORD_EMULATION] = {NULL, write_emulation},
     [KW_RECORD_MERGE] = {NULL, kw_meta_apply_restore},
 };
 

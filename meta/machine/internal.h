@@ -6,7 +6,7 @@
 #include "meta/state/state_internal.h"
 
 /* ---- machine.c */
-/* Moves `fresh` into `state`, keeping the listener. `fresh` must not be used afterward. */
+/* Moves `fresh` into `state`, keeping the listener. `fresh` gets the old contents, which the caller frees. */
 void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh);
 
 /* ---- restore.c */

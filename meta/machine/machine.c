@@ -13,8 +13,9 @@ void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fr
     fresh->entry_ms = state->entry_ms;
     fresh->listener = state->listener;
     fresh->listener_ctx = state->listener_ctx;
-    kw_meta_state_deinit(state);
+    struct kw_meta_state old = *state;
     *state = *fresh;
+    *fresh = old;
     kw_lock_notify_replaced(state);
 }
 
@@ -26,18 +27,16 @@ static const char *find_defect(const struct kw_meta_state *state) {
 }
 
 int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t len, char *why, size_t why_size) {
-    struct kw_meta_state fresh;
-    kw_meta_state_init(&fresh);
-    int rc = kw_meta_snapshot_read(&fresh, bytes, len, why, why_size);
-    const char *defect = rc == 0 ? find_defect(&fresh) : NULL;
+    struct kw_meta_state *fresh = kw_meta_state_new();
+    int rc = kw_meta_snapshot_read(fresh, bytes, len, why, why_size);
+    const char *defect = rc == 0 ? find_defect(fresh) : NULL;
     if (defect) rc = kw_error_explain(KW_EPROTOCOL, why, why_size, "%s", defect);
-    if (rc != 0) {
-        kw_meta_state_deinit(&fresh);
-        return rc;
+    if (rc == 0) {
+        kw_emulation_usage_rebuild(fresh);
+        kw_meta_state_replace(state, fresh);
     }
-    kw_emulation_usage_rebuild(&fresh);
-    kw_meta_state_replace(state, &fresh);
-    return 0;
+    kw_meta_state_free(fresh);
+    return rc;
 }
 
 /* ---- the interface of the Raft node */

@@ -225,24 +225,16 @@ static void merge_backup(struct kw_meta_state *state, struct kw_meta_state *back
 /* ---- applying the records */
 
 static bool restore(struct kw_meta_state *state, bool merge) {
-    struct kw_meta_state backup;
+    struct kw_meta_state *backup = kw_meta_state_new();
     char why[128];
     unsigned char *bytes = join_parts(state);
-    kw_meta_state_init(&backup);
-    int rc = kw_meta_state_load(&backup, bytes, (size_t)state->parts_total, why, sizeof(why));
+    int rc = kw_meta_state_load(backup, bytes, (size_t)state->parts_total, why, sizeof(why));
     KW_ASSERT(rc != KW_ENOMEM); /* members must not diverge */
     kw_free(bytes);
-    if (rc != 0 || backup.level > state->level) { /* same result as on a member that cannot load it */
-        kw_meta_state_deinit(&backup);
-        return false;
-    }
-    if (merge) {
-        merge_backup(state, &backup);
-        kw_meta_state_deinit(&backup);
-    } else {
-        activate_backup(state, &backup);
-    }
-    return true;
+    bool ok = rc == 0 && backup->level <= state->level; /* same result as on a member that cannot load it */
+    if (ok) (merge ? merge_backup : activate_backup)(state, backup);
+    kw_meta_state_free(backup);
+    return ok;
 }
 
 void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *record,

@@ -6,13 +6,16 @@
 #include "base/error.h"
 #include "meta/state/state_internal.h"
 
-void kw_meta_state_init(struct kw_meta_state *state) {
+struct kw_meta_state *kw_meta_state_new(void) {
+    struct kw_meta_state *state = kw_malloc(sizeof(*state));
     *state = (struct kw_meta_state){.map = kw_map_empty(), .parts = kw_ptable_new(), .level = 1};
     state->emulation_usage = kw_ptable_new();
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) state->tables[i] = kw_ptable_new();
+    return state;
 }
 
-void kw_meta_state_deinit(struct kw_meta_state *state) {
+void kw_meta_state_free(struct kw_meta_state *state) {
+    if (!state) return;
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) kw_ptable_free(state->tables[i]);
     kw_ptable_free(state->parts);
     kw_ptable_free(state->emulation_usage);
@@ -20,17 +23,6 @@ void kw_meta_state_deinit(struct kw_meta_state *state) {
     kw_map_unref(state->map);
     kw_str_deinit(&state->scratch);
     kw_str_deinit(&state->dirty_locks);
-}
-
-struct kw_meta_state *kw_meta_state_new(void) {
-    struct kw_meta_state *state = kw_malloc(sizeof(*state));
-    kw_meta_state_init(state);
-    return state;
-}
-
-void kw_meta_state_free(struct kw_meta_state *state) {
-    if (!state) return;
-    kw_meta_state_deinit(state);
     kw_free(state);
 }
 

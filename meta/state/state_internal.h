@@ -32,12 +32,10 @@ struct kw_meta_state {
     uint64_t entry_ms;                 /* the leader's wall clock, as stored in the entry being applied */
     uint64_t lock_op;                  /* the request being applied, for the listener */
     struct kw_str scratch;             /* buffer for encoding a value */
-    struct kw_str dirty_locks;         /* locks that lost a claim (locks/state/queue.c); empty between requests */
+    struct kw_str dirty_locks;         /* locks that lost a claim (wait_queue.c); empty between requests */
 };
 
-void kw_meta_state_init(struct kw_meta_state *state);
-void kw_meta_state_deinit(struct kw_meta_state *state);
-/* Reads a snapshot into a newly initialized state, without validating the contents of its tables. Fails as
+/* Reads a snapshot into a new state, without validating the contents of its tables. Fails as
  * kw_meta_state_load() does. */
 int kw_meta_snapshot_read(struct kw_meta_state *state, const void *bytes, size_t len, char *why, size_t why_size);
 

@@ -1,8 +1,8 @@
 /*
  * KEYWAY RECIPE: runs one command of a lock library for a proxy. meta/locks/prefix/state/emulation.h has the semantics.
  *
- * As with LOCK (lock.c), a command that changes state is submitted as a record. One that does not, such as polling a
- * held lock, is served as a linearizable read.
+ * As with LOCK (meta/locks/commands.c), a command that changes state is submitted as a record. One that does not, such
+ * as polling a held lock, is served as a linearizable read.
  *
  * A proxy retries a request under the same ID until it gets a reply. If its client has disconnected, locks acquired for
  * it are released. Messages that a script publishes are forwarded to the Redis nodes from here.
@@ -215,19 +215,15 @@ static struct kw_arg strip_user(struct kw_api_call *call) {
     return user;
 }
 
-static void set_quota(const struct kw_api *api, const struct kw_arg *user) {
-    const struct kw_meta_settings *settings = api->options.settings;
-    request.user = *user;
-    request.quota = (struct kw_emulation_usage){KW_PREFIX_QUOTA, (uint64_t)settings->prefix_user_quota};
-}
-
 /* Parses the arguments into `request` and encodes it to `value`. Returns false after writing an error. */
 static bool read_request(struct kw_api_call *call, const struct kw_arg *user, struct kw_str *value) {
     uint64_t db;
     if (!kw_api_u64(&call->args[0], &db) || db >= KW_EMULATION_DATABASES)
         return KW_API_REJECT(call->out, "ERR DB index is out of range");
     request = (struct kw_emulation_request){.op = KW_EMULATION_RUN, .now_ms = now_ms(call->api), .db = (unsigned)db};
-    set_quota(call->api, user);
+    request.user = *user;
+    request.quota =
+        (struct kw_emulation_usage){KW_PREFIX_QUOTA, (uint64_t)call->api->options.settings->prefix_user_quota};
     size_t count = call->arg_count - 1;
     if (count <= KW_EMULATION_ARGS_MAX) {
         memcpy(request.argv, call->args + 1, count * sizeof(*request.argv));

@@ -1,8 +1,8 @@
 /*
  * Declarations shared by the lock files:
- *   lock.c   encoding and applying requests
+ *   lock.c        encoding and applying requests
  *   wait_queue.c  holder lists, wait queues and provisional grants
- *   store.c  storage of locks, claims and sessions, and snapshot validation
+ *   store.c       storage of locks, claims and sessions, and snapshot validation
  */
 #ifndef KW_META_LOCKS_STATE_INTERNAL_H
 #define KW_META_LOCKS_STATE_INTERNAL_H

@@ -474,9 +474,8 @@ static bool admit(const struct kw_meta_state *state, const struct kw_lock_reques
 
 void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result) {
     struct kw_lock_request request;
-    bool ok = kw_lock_request_read(&request, record->value, record->value_len);
-    KW_ASSERT(ok);
-    if (!admit(state, &request, result)) return;
+    if (!kw_lock_request_read(&request, record->value, record->value_len)) result->code = KW_EINVALID;
+    if (result->code || !admit(state, &request, result)) return;
     state->lock_op = request.op;
     switch ((enum kw_lock_op)request.op) {
     case KW_LOCK_ACQUIRE: acquire(state, record, &request, result); break;
@@ -548,8 +547,8 @@ static bool has_provisional_grant(const struct kw_meta_state *state, const struc
 bool kw_lock_is_noop(const struct kw_meta_state *state, const struct kw_lock_request *request) {
     struct kw_lock_session session;
     uint64_t queue;
-    if (request->op == KW_LOCK_CHECK) return !has_provisional_grant(state, request);
     switch (request->op) {
+    case KW_LOCK_CHECK: return !has_provisional_grant(state, request);
     case KW_LOCK_ACQUIRE:
         return request->wait_ms == 0 && !all_free(state, request, &queue) && !has_claim(state, request);
     case KW_LOCK_RENEW:

@@ -173,7 +173,7 @@ bool kw_lock_owns_table(unsigned table);
 
 /* ---- for the state machine ---- */
 
-/* Applies a LOCK record. */
+/* Applies a LOCK record. `result` must start out zeroed. A malformed request gets KW_EINVALID. */
 void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result);
 /* Handles a record whose request ID is cached. `result` holds the cached result, and is updated to what the owner has
  * now. Returns false if the request was rejected or withdrawn, and must be applied again. */

@@ -142,7 +142,7 @@ static int set_up(void **state) {
     (void)state;
     loop = uv_default_loop();
     fixture = (struct fixture){.state = kw_meta_state_new(), .now_ms = 5000};
-    fixture.leases = kw_leases_new(loop, NULL);
+    fixture.leases = kw_leases_new(loop, NULL, NULL, NULL);
     set_leader(true);
     return 0;
 }
@@ -486,7 +486,7 @@ static void test_wait_outlives_its_connection_during_shutdown(void **state) {
     assert_int_equal(replies_freed, 0);
     kw_leases_close(fixture.leases);
     assert_int_equal(replies_freed, 1);
-    fixture.leases = kw_leases_new(loop, NULL); /* for tear_down() */
+    fixture.leases = kw_leases_new(loop, NULL, NULL, NULL); /* for tear_down() */
     test_free(states[0]);
 }
 

@@ -176,7 +176,7 @@ static void push_diff(struct node *node, const struct kw_map *from, const struct
 
 static void push_alive(struct conn *conn) {
     struct kw_str out = {0};
-    kw_str_append_text(&out, ">5\r\n");
+    kw_str_append_text(&out, ">6\r\n");
     kw_str_resp_text(&out, "keyway");
     kw_str_resp_text(&out, "alive");
     kw_str_resp_int(&out, 42);
@@ -184,6 +184,7 @@ static void push_alive(struct conn *conn) {
     kw_str_resp_text(&out, conn->node->leader_id == 0 ? ""
                            : conn->node->leader       ? conn->node->leader
                                                       : conn->node->address);
+    kw_str_resp_int(&out, 1); /* the term */
     conn_send(conn, out.data, out.len);
     kw_str_deinit(&out);
 }
@@ -800,11 +801,11 @@ static void test_discovers_members(void **state KW_UNUSED) {
 static void test_malformed_input_closes_connection(void **state KW_UNUSED) {
     static const char *const bytes[] = {
         "HTTP/1.1 400 Bad Request\r\n\r\n",
-        "+OK\r\n+OK\r\n+OK\r\n+OK\r\n+OK\r\n",                                          /* unsolicited */
-        "+OK\r\n>1\r\n$6\r\nkeyway\r\n",                                                /* too short */
-        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$3\r\nmap\r\n:1\r\n$4\r\nfull\r\n$3\r\nabc\r\n",  /* invalid map */
-        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$3\r\nmap\r\n:1\r\n$5\r\nother\r\n$3\r\nabc\r\n", /* unknown kind */
-        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$5\r\nalive\r\n$1\r\nx\r\n:1\r\n$0\r\n\r\n",      /* not a number */
+        "+OK\r\n+OK\r\n+OK\r\n+OK\r\n+OK\r\n",                                           /* unsolicited */
+        "+OK\r\n>1\r\n$6\r\nkeyway\r\n",                                                 /* too short */
+        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$3\r\nmap\r\n:1\r\n$4\r\nfull\r\n$3\r\nabc\r\n",   /* invalid map */
+        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$3\r\nmap\r\n:1\r\n$5\r\nother\r\n$3\r\nabc\r\n",  /* unknown kind */
+        "+OK\r\n>6\r\n$6\r\nkeyway\r\n$5\r\nalive\r\n$1\r\nx\r\n:1\r\n$0\r\n\r\n:1\r\n", /* not a number */
         "+OK\r\n>2\r\n$6\r\nkeyway\r\n*-1\r\n",
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(bytes); i++) {

@@ -150,27 +150,19 @@ static void run_deinit(struct kw_emulation_run *run) {
 
 /* ---- reply cache ---- */
 
-/* All outputs, including `undo`, are borrowed from the table. */
-static bool reply_read(const struct kw_meta_state *state, uint64_t number, struct kw_emulation_reply *cached,
-                       uint64_t *version, struct kw_arg *undo) {
+bool kw_emulation_reply(const struct kw_meta_state *state, uint64_t number, struct kw_emulation_reply *cached) {
     unsigned char key[8];
     struct kw_ptable_item item;
     kw_put64(key, number);
     if (!kw_ptable_get(state->tables[KW_META_EMULATION_REPLIES], key, sizeof(key), &item)) return false;
     const char *bytes = item.value;
     size_t reply = kw_get32(bytes + 13), messages = kw_get32(bytes + 17);
-    *version = kw_get64(bytes);
-    *cached = (struct kw_emulation_reply){.revocable = bytes[8], .message_count = kw_get32(bytes + 9)};
+    *cached = (struct kw_emulation_reply){
+        .version = kw_get64(bytes), .revocable = bytes[8], .message_count = kw_get32(bytes + 9)};
     cached->reply = (struct kw_arg){bytes + REPLY_HEADER, reply};
     cached->messages = (struct kw_arg){cached->reply.data + reply, messages};
-    *undo = (struct kw_arg){cached->messages.data + messages, item.value_len - REPLY_HEADER - reply - messages};
+    cached->undo = (struct kw_arg){cached->messages.data + messages, item.value_len - REPLY_HEADER - reply - messages};
     return true;
-}
-
-bool kw_emulation_reply(const struct kw_meta_state *state, uint64_t version, struct kw_emulation_reply *cached) {
-    struct kw_arg undo;
-    uint64_t written;
-    return reply_read(state, version, cached, &written, &undo);
 }
 
 static void reply_evict(struct kw_emulation_run *run, uint64_t number) {
@@ -232,20 +224,20 @@ static void apply_rollback(struct kw_emulation_run *run, const struct kw_emulati
                            struct kw_record_result *result) {
     struct kw_emulation_reply cached;
     struct kw_record_result known;
-    struct kw_arg undo;
-    uint64_t version;
     if (!kw_requests_find(&run->state->requests, request->id, &known) || known.code) return;
-    if (!reply_read(run->state, known.version, &cached, &version, &undo) || !cached.revocable) return;
-    if (!kw_emulation_is_provisional(run, &undo, version)) return;
-    result->version = kw_emulation_undo(run, &undo, version);
+    if (!kw_emulation_reply(run->state, known.version, &cached) || !cached.revocable) return;
+    if (!kw_emulation_is_provisional(run, &cached.undo, cached.version)) return;
+    result->version = kw_emulation_undo(run, &cached.undo, cached.version);
     reply_evict(run, known.version);
 }
 
 void kw_emulation_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result) {
     struct kw_emulation_request request;
     struct kw_emulation_run run;
-    bool ok = kw_emulation_request_read(&request, record->value, record->value_len);
-    KW_ASSERT(ok);
+    if (!kw_emulation_request_read(&request, record->value, record->value_len)) {
+        result->code = KW_EINVALID;
+        return;
+    }
     run_init(&run, state, state, &request);
     if (request.op == KW_EMULATION_RUN) apply_command(&run, &request, result);
     if (request.op == KW_EMULATION_ROLLBACK) apply_rollback(&run, &request, result);

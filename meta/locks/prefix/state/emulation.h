@@ -92,11 +92,13 @@ struct kw_emulation_reply {
     struct kw_arg reply;    /* RESP2; borrowed until the next change, like `messages` */
     struct kw_arg messages; /* published messages: alternating channel and payload bulk strings */
     unsigned message_count;
-    bool revocable; /* KW_EMULATION_ROLLBACK can undo the grant */
+    bool revocable;     /* KW_EMULATION_ROLLBACK can undo the grant */
+    struct kw_arg undo; /* the undo log for that (store.c) */
+    uint64_t version;   /* of the keys that the command wrote */
 };
 
-/* Looks up a cached reply. Returns false if it was evicted. */
-bool kw_emulation_reply(const struct kw_meta_state *state, uint64_t version, struct kw_emulation_reply *cached);
+/* Looks up a cached reply by the `version` of its result. Returns false if it was evicted. */
+bool kw_emulation_reply(const struct kw_meta_state *state, uint64_t number, struct kw_emulation_reply *cached);
 
 /* ---- time ---- */
 

@@ -1,14 +1,14 @@
 /*
  * Declarations shared by the lock emulation files:
- *   apply.c      encoding and applying requests; the reply cache and rollback
- *   prefix.c     matching key names against the lock prefix
- *   store.c      key storage, quotas, expiry and the undo log
- *   commands.c   the command table; string and generic key commands
- *   sets.c       hashes and sorted sets
- *   script.c     EVAL and EVALSHA, the heap of a script, and the script cache
- *   sandbox.c    the Lua environment of scripts
- *   meter.c      the work limit of commands and scripts
- *   convert.c    conversion between Lua values and replies
+ *   apply.c           encoding and applying requests; the reply cache and rollback
+ *   names.c           matching key names against the lock prefix
+ *   store.c           key storage, quotas, expiry and the undo log
+ *   redis_commands.c  the command table; string and generic key commands
+ *   sets.c            hashes and sorted sets
+ *   script.c          EVAL and EVALSHA, the heap of a script, and the script cache
+ *   sandbox.c         the Lua environment of scripts
+ *   meter.c           the work limit of commands and scripts
+ *   convert.c         conversion between Lua values and replies
  */
 #ifndef KW_META_LOCKS_PREFIX_STATE_INTERNAL_H
 #define KW_META_LOCKS_PREFIX_STATE_INTERNAL_H
@@ -85,7 +85,7 @@ struct kw_emulation_usage kw_emulation_usage_of(const struct kw_emulation_run *r
 void kw_emulation_quota_check(struct kw_emulation_run *run, const struct kw_emulation_usage *before,
                               const struct kw_emulation_usage *quota);
 
-/* ---- commands.c */
+/* ---- redis_commands.c */
 /* A command from a client or a script. The reply is appended to `out`. */
 struct kw_emulation_call {
     const struct kw_arg *argv;
