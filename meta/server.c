@@ -103,9 +103,7 @@ int kw_meta_apply_auth(void *server, char *why KW_UNUSED, size_t why_size KW_UNU
     self->nodes_auth.user = self->settings->cluster_username;
     self->nodes_auth.password = self->settings->cluster_password;
     self->nodes_auth.generation++;
-    if (self->observer) {
-        kw_observer_set_auth(self->observer, self->settings->cluster_username, self->settings->cluster_password);
-    }
+    if (self->observer) kw_observer_reload_auth(self->observer);
     return 0;
 }
 
@@ -154,7 +152,8 @@ static void on_transferred(void *ctx, int code, const struct kw_record_result *r
     uv_timer_start(&server->transfer_timer, on_transfer_timer, 0, 0);
 }
 
-static void stop(struct kw_meta_server *server) {
+static void stop(void *ctx) {
+    struct kw_meta_server *server = ctx;
     if (server->stopping) return;
     server->stopping = true;
     kw_systemd_notify("STOPPING=1");
@@ -174,10 +173,6 @@ static void on_signal(void *ctx, const char *name) {
     }
     kw_log(KW_LOG_NOTICE, "Received %s. Shutting down.", name);
     stop(server);
-}
-
-static void on_shutdown(void *ctx) {
-    stop(ctx);
 }
 
 /* ---- startup */
@@ -227,7 +222,7 @@ static int open_api(struct kw_meta_server *server, char *why, size_t why_size) {
         .cfg = server->cfg,
         .settings = server->settings,
         .features = kw_meta_features,
-        .on_shutdown = on_shutdown,
+        .on_shutdown = stop,
         .ctx = server,
     };
     return kw_api_open(&server->api, &server->loop, &options, why, why_size);
@@ -301,27 +296,17 @@ static void start_leader_work(struct kw_meta_server *server) {
         (struct kw_control_link_auth){.user = settings->cluster_username, .password = settings->cluster_password};
     struct kw_failover_options options = {
         .raft_node = server->raft_node,
-        .secret = settings->secret,
+        .settings = settings,
         .auth = &server->nodes_auth,
-        .enabled = &settings->failover,
-        .keep_lost = &settings->keep_lost,
-        .down_after_ms = &settings->down_after_ms,
-        .busy_timeout_ms = &settings->busy_timeout_ms,
-        .failback = &settings->failback,
-        .lease = &settings->primary_lease,
-        .max_loss_s = &settings->failover_max_loss_s,
         .fenced = proxies_are_fenced,
         .ctx = server,
     };
-    server->observer = kw_observer_new(&server->loop, server->raft_node, settings->cluster_nodes,
-                                       settings->cluster_username, settings->cluster_password);
+    server->observer = kw_observer_new(&server->loop, server->raft_node, settings);
     server->failover = kw_failover_new(&server->loop, &options);
     struct kw_migration_options migration_options = {.raft_node = server->raft_node,
                                                      .failover = server->failover,
                                                      .auth = &server->nodes_auth,
-                                                     .busy_timeout_ms = &settings->busy_timeout_ms,
-                                                     .affinity_ttl_s = &settings->affinity_ttl_s,
-                                                     .limits = &settings->migration};
+                                                     .settings = settings};
     server->migration = kw_migration_new(&server->loop, &migration_options);
     server->leases = kw_leases_new(&server->loop, server->raft_node, kw_lock_push_event, server->api);
 }

@@ -115,6 +115,11 @@ static const struct kw_probe *find_protocol_mismatch(const struct kw_failover *f
     return found;
 }
 
+bool kw_failover_is_down(const struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_probe(failover, id);
+    return probe && is_down(probe);
+}
+
 bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id) {
     const struct kw_probe *probe = kw_failover_probe(failover, id);
     if (!probe) return false;

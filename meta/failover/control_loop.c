@@ -226,7 +226,7 @@ void kw_failover_evaluate(struct kw_failover *failover) {
         .awaits_migration =
             failover->op_version && kw_handover_blocks_failover(kw_failover_state(failover), &failover->op),
         .paused = kw_failover_pause_left_ms(kw_failover_state(failover)) != 0,
-        .max_loss_s = *failover->options.max_loss_s,
+        .max_loss_s = failover->options.settings->failover_max_loss_s,
         .progress = failover->progress,
     };
     review_restarts(failover, &world);

@@ -56,7 +56,7 @@ static void log_busy(const struct kw_failover *failover, unsigned index) {
     kw_log_limited(&limit, KW_LOG_NOTICE,
                    "failover: Primary %s is busy. Its host responds, so its requests wait, and it is replaced only "
                    "after 'busy-timeout' (%lld ms). Check its SLOWLOG, and the CPU, memory and disk of its host.",
-                   kw_failover_node_name(&failover->map->nodes[index]), *failover->options.busy_timeout_ms);
+                   kw_failover_node_name(&failover->map->nodes[index]), failover->options.settings->busy_timeout_ms);
 }
 
 void kw_failover_update_health(struct kw_failover *failover, uint64_t now) {
@@ -111,10 +111,8 @@ void kw_failover_check_reachability(struct kw_failover *failover) {
     struct kw_str problem = {0};
     unsigned down = kw_failover_describe_access(failover, &problem), fewer;
     kw_str_deinit(&problem);
-    for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_UNRESPONSIVE);
-    }
+    for (unsigned i = 0; i < failover->map->node_count; i++)
+        down += kw_failover_is_down(failover, failover->map->nodes[i].id);
     uint64_t now = kw_clock_ms(), other = kw_votes_best(&failover->votes, now, &fewer);
     if (!other || fewer >= down) {
         failover->better_peer_ms = 0;

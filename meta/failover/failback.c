@@ -1,9 +1,9 @@
 /*
- * Decides when a failback may run, and requests it. The event history tells which failovers an operator started, so a
- * new leader respects them too.
+ * Failback keeps the primaries spread over hosts and zones. Once the cluster has been healthy and idle for an interval,
+ * the leader requests the planned failover that cluster/failover/failback_choice.h chooses. That failover restarts the
+ * interval, as a new leader does. The event history tells which failovers an operator started, so a new leader respects
+ * them too.
  */
-#include "meta/failover/failback.h"
-
 #include <stdio.h>
 
 #include "base/alloc.h"
@@ -13,7 +13,6 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/restore.h"
 #include "meta/failover/internal.h"
-#include "meta/failover/missing_module.h"
 #include "meta/history/state/history.h"
 #include "meta/state/operations.h"
 
@@ -131,18 +130,18 @@ static void request(struct kw_failover *failover, const struct kw_placement_move
 }
 
 void kw_failback_tick(struct kw_failover *failover) {
-    const struct kw_failback_settings *settings = failover->options.failback;
-    struct kw_failback *failback = &failover->failback;
+    const struct kw_failback_settings *settings = &failover->options.settings->failback;
     struct kw_placement_move move;
     uint64_t now_ms = kw_clock_ms();
-    bool idle = settings && failover->is_leader && kw_failover_enabled(failover) && is_idle(failover);
+    bool idle = failover->is_leader && kw_failover_enabled(failover) && is_idle(failover);
     /* A new map also reveals a replica that left its in-sync set between two ticks. */
-    if (!idle || failback->map_version != failover->map->version) {
-        *failback = (struct kw_failback){failover->map->version, now_ms};
+    if (!idle || failover->idle_map_version != failover->map->version) {
+        failover->idle_map_version = failover->map->version;
+        failover->idle_since_ms = now_ms;
         return;
     }
-    if (!settings->interval_s || now_ms - failback->idle_since_ms < (uint64_t)settings->interval_s * 1000) return;
-    failback->idle_since_ms = now_ms;
+    if (!settings->interval_s || now_ms - failover->idle_since_ms < (uint64_t)settings->interval_s * 1000) return;
+    failover->idle_since_ms = now_ms;
     long long hold_s = HOLD_INTERVALS * settings->interval_s;
     if (hold_s > HOLD_MAX_S) hold_s = HOLD_MAX_S;
     if (choose(&move, failover, settings->zones) && !is_held(kw_failover_state(failover), (uint64_t)hold_s * 1000))

@@ -49,8 +49,8 @@ static void load_map(struct kw_failover *failover) {
     bool wanted = map->node_count > 0;
     if (wanted && !failover->prober) {
         struct kw_prober_options options = {.auth = failover->options.auth,
-                                            .down_after_ms = failover->options.down_after_ms,
-                                            .busy_timeout_ms = failover->options.busy_timeout_ms,
+                                            .down_after_ms = &failover->options.settings->down_after_ms,
+                                            .busy_timeout_ms = &failover->options.settings->busy_timeout_ms,
                                             .on_update = on_probe,
                                             .ctx = failover};
         failover->prober = kw_prober_new(failover->loop, &options);
@@ -128,15 +128,15 @@ static void destroy(void *owner) {
 }
 
 struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_options *options) {
-    KW_ASSERT(options->fenced && options->enabled);
+    KW_ASSERT(options->fenced && options->settings);
     struct kw_failover *failover = kw_calloc(1, sizeof(*failover));
     failover->loop = loop;
     failover->options = *options;
-    failover->reporter = kw_reporter_new(loop, options->raft_node, options->secret);
-    failover->lost_writes = kw_lost_writes_new(loop, options->auth, options->keep_lost);
+    failover->reporter = kw_reporter_new(loop, options->raft_node, options->settings->secret);
+    failover->lost_writes = kw_lost_writes_new(loop, options->auth, &options->settings->keep_lost);
     struct kw_maintenance_options maintenance = {.raft_node = options->raft_node,
                                                  .auth = options->auth,
-                                                 .failover_enabled = options->enabled,
+                                                 .failover_enabled = &options->settings->failover,
                                                  .prober = &failover->prober,
                                                  .wanted_mode = kw_failover_wanted_mode,
                                                  .ctx = failover};

@@ -16,8 +16,8 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/nodes/failure_detector.h"
+#include "meta/settings/settings.h"
 
-struct kw_failback_settings;
 struct kw_failover;
 struct kw_maintenance;
 struct kw_meta_state;
@@ -25,12 +25,8 @@ struct kw_raft_node;
 
 struct kw_failover_options {
     struct kw_raft_node *raft_node;          /* borrowed */
-    const char *secret;                      /* of the metadata service; borrowed */
+    const struct kw_meta_settings *settings; /* borrowed; read on each use */
     const struct kw_control_link_auth *auth; /* for the Redis nodes; borrowed */
-    const bool *enabled;                     /* this and the next five are borrowed, mutable settings */
-    const bool *keep_lost, *lease;
-    const long long *down_after_ms, *busy_timeout_ms, *max_loss_s;
-    const struct kw_failback_settings *failback; /* borrowed and mutable; NULL disables failback */
     /* Returns true once all proxies have stopped using the primary that the operation with this version replaces. */
     bool (*fenced)(void *ctx, uint64_t version);
     void *ctx;
@@ -84,6 +80,8 @@ unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str 
 bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
                                struct kw_str *out);
 
+/* Returns true if this metadata node finds the Redis node unresponsive, or has seen it exit. */
+bool kw_failover_is_down(const struct kw_failover *failover, const char *id);
 /*
  * Returns true if the Redis node is down, is loading, or is a primary without a lease. A node that only rejects
  * this metadata node is available.
@@ -138,6 +136,13 @@ const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
 
 /* Returns this node's view of a Redis node, or NULL. Valid for this loop iteration. */
 const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id);
+
+/*
+ * Returns true if Redis node `id` is known to run without the Keyway module. keyway-cli attaches a cluster only if
+ * every node has it, but a node can restart without it. Such a node ignores locks, so it is reported, and is not
+ * promoted or given slots.
+ */
+bool kw_failover_lacks_module(const struct kw_failover *failover, const char *id);
 
 /* Refreshes that view, unless a refresh is already pending. */
 void kw_failover_query(struct kw_failover *failover, const char *id);

@@ -65,8 +65,9 @@ static bool wants_lease(const struct kw_failover *failover, const struct shards 
         renewable |= !probe || !probe->info.role[0] || probe->info.has_module;
     }
     const struct kw_probe *probe = kw_failover_probe_at(failover, (unsigned)primary);
-    return renewable && (!probe || !probe->info.role[0] || probe->info.has_module) && *failover->options.lease &&
-           kw_failover_enabled(failover) && !failover->node_states[primary].delegated;
+    return renewable && (!probe || !probe->info.role[0] || probe->info.has_module) &&
+           failover->options.settings->primary_lease && kw_failover_enabled(failover) &&
+           !failover->node_states[primary].delegated;
 }
 
 /* ---- grants */
@@ -310,7 +311,7 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
             .owed_offset = node->owed_offset,
         };
         if ((input.overdue || input.owed_offset) && may_lag(failover, shards, i, *fresh ? *fresh : failover->map))
-            input.may_lag_ms = (uint64_t)*failover->options.busy_timeout_ms;
+            input.may_lag_ms = (uint64_t)failover->options.settings->busy_timeout_ms;
         struct kw_sync_place place = {.sync = KW_SYNC_OUT};
         bool rebuilding = input.now_ms < failover->node_states[i].rebuild.excluded_until_ms;
         if (!restarted && !rebuilding) place = kw_sync_next(&failover->node_states[i].watch, &input);

@@ -7,7 +7,6 @@
 #include "base/base.h"
 #include "cluster/failover/in_sync_rules.h"
 #include "cluster/failover/plan.h"
-#include "meta/failover/failback.h"
 #include "meta/failover/failover.h"
 #include "meta/failover/lost_writes.h"
 #include "meta/failover/vote_sender.h"
@@ -74,8 +73,8 @@ struct kw_failover {
     uint64_t better_peer_ms; /* since when another node has reached more Redis nodes; 0: none does */
     uint64_t transfer_ms;    /* when this leader last tried to transfer the leadership; 0: never */
     uv_timer_t tick;
-    struct kw_failback failback;
-    struct kw_map *map; /* owned reference; `node_states` is parallel to its nodes */
+    uint64_t idle_map_version, idle_since_ms; /* the cluster has had this map, healthy and idle, since then */
+    struct kw_map *map;                       /* owned reference; `node_states` is parallel to its nodes */
     struct kw_failover_node_state *node_states;
     struct kw_failover_op op;
     uint64_t op_version; /* version of its record; 0 if no failover is running */
@@ -146,6 +145,8 @@ void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now);
 /* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe
  * (replica_rebuild.c). */
 void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, uint64_t now);
+/* Starts a failback if one is due (failback.c). Call it several times per second, on every metadata node. */
+void kw_failback_tick(struct kw_failover *failover);
 
 /* ---- in-sync sets and leases (failover/in_sync.c) */
 

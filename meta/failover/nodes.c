@@ -25,7 +25,7 @@ struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failove
 }
 
 bool kw_failover_enabled(const struct kw_failover *failover) {
-    return *failover->options.enabled;
+    return failover->options.settings->failover;
 }
 
 const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover) {
@@ -34,6 +34,11 @@ const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *fa
 
 const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id) {
     return failover && failover->prober ? kw_prober_find(failover->prober, id) : NULL;
+}
+
+bool kw_failover_lacks_module(const struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_probe(failover, id);
+    return probe && probe->info_ms && !probe->info.has_module;
 }
 
 void kw_failover_query(struct kw_failover *failover, const char *id) {

@@ -64,10 +64,10 @@ static void rejoin(const struct kw_failover *failover, unsigned index) {
     char expiry[24], offset[24];
     snprintf(offset, sizeof(offset), "%lld", successor->second_offset);
     snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, EXPIRE_MS));
-    const char *keys = *failover->options.keep_lost ? "keep" : "flush";
+    const char *keys = failover->options.settings->keep_lost ? "keep" : "flush";
     const char *argv[] = {"EVAL", kw_lua_failover_rejoin, "0", expiry, primary->id, successor->replid2, offset, keys};
     static struct kw_log_limit limit; /* the node may reject it for a while */
-    if (!*failover->options.keep_lost)
+    if (!failover->options.settings->keep_lost)
         kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Node %s:%u has rejoined. Making it a replica of %s:%u.",
                        node->host, node->port, primary->host, primary->port);
     send_attempt(failover, node->id, KW_ARRAY_LEN(argv), argv);

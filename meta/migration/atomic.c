@@ -594,7 +594,8 @@ static void finish_job(struct kw_migration *mig) {
         end_guards(mig);
         repair_libraries(mig);
         kw_migration_copy_libraries(mig);
-        kw_pace_record_batch(&mig->pace, mig->options.limits, 0, kw_clock_us() - BLOCKED_US, kw_clock_us());
+        kw_pace_record_batch(&mig->pace, &mig->options.settings->migration, 0, kw_clock_us() - BLOCKED_US,
+                             kw_clock_us());
         mig->atomic_state.failures = 0;
         mig->progress.empty = true;
         mig->progress.claimed = mig->progress.notified = window->target.owns;

@@ -9,7 +9,7 @@
 #include "cluster/migration/rebalance.h"
 #include "cluster/nodes/server_module.h"
 #include "meta/api/call.h"
-#include "meta/failover/missing_module.h"
+#include "meta/failover/failover.h"
 #include "meta/families/learning.h"
 #include "meta/migration/migrator.h"
 #include "meta/state/operations.h"

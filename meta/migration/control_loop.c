@@ -19,8 +19,8 @@
 #include "base/warning.h"
 #include "cluster/failover/operation_record.h"
 #include "cluster/restore.h"
+#include "meta/failover/failover.h"
 #include "meta/failover/migration_handover.h"
-#include "meta/failover/missing_module.h"
 #include "meta/families/move.h"
 
 enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
@@ -273,7 +273,7 @@ static void start_automatic(struct kw_migration *mig, const struct kw_migration_
 /* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
 static void plan_affinity(struct kw_migration *mig) {
     struct kw_migration_op op = {0};
-    uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)*mig->options.affinity_ttl_s * 1000;
+    uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)mig->options.settings->affinity_ttl_s * 1000;
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
     if (now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || !may_start_automatic(mig)) return;
     if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {

@@ -121,7 +121,7 @@ static inline bool kw_migration_is_replaced(const struct kw_migration *mig, cons
 
 /* Returns the bytes that a node may migrate at once. With compression and two writes, it copies about 25 KB per ms. */
 static inline long long kw_migration_max_bytes(const struct kw_migration *mig) {
-    return mig->options.limits->max_block_ms * 25 * 1024;
+    return mig->options.settings->migration.max_block_ms * 25 * 1024;
 }
 
 static inline const struct kw_probe *kw_migration_probe(const struct kw_migration *mig,

@@ -92,7 +92,7 @@ void kw_migration_release_failed_batch(struct kw_migration *mig) {
 
 /* With a distant target, the round trips of many slots would block the source for too long. */
 static void adapt_slot_count(struct kw_migration *mig) {
-    bool slow = kw_clock_us() - mig->step_started_us > (uint64_t)mig->options.limits->max_block_ms * 1000;
+    bool slow = kw_clock_us() - mig->step_started_us > (uint64_t)mig->options.settings->migration.max_block_ms * 1000;
     unsigned slots = slow ? (mig->sending.max_slots + 1) / 2 : mig->sending.max_slots * 2;
     mig->sending.max_slots = slots < BATCH_SLOTS_MAX ? slots : BATCH_SLOTS_MAX;
 }

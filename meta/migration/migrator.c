@@ -238,14 +238,15 @@ unsigned long long kw_migration_keys(const struct kw_migrator *migrator) {
 
 void kw_migration_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor) {
     struct kw_migration *mig = migrator ? migrator->sources : NULL;
-    if (!mig || !mig->is_leader || *mig->options.affinity_ttl_s == 0) return;
+    if (!mig || !mig->is_leader || mig->options.settings->affinity_ttl_s == 0) return;
     kw_affinity_record(&migrator->affinity, kw_migration_map(mig), slot, anchor, kw_clock_ms());
     kw_task_schedule(&mig->task, COACCESS_MS); /* wait for related reports, which arrive together */
 }
 
 void kw_migration_report_latency(struct kw_migrator *migrator, const struct kw_pace_report *report) {
     for (unsigned i = 0; migrator && i < SOURCES; i++)
-        kw_pace_observe(&migrator->sources[i].pace, migrator->sources->options.limits, report, kw_clock_us());
+        kw_pace_observe(&migrator->sources[i].pace, &migrator->sources->options.settings->migration, report,
+                        kw_clock_us());
 }
 
 /* All sources get the same reports, so their speeds differ only while one is starting. */
@@ -253,7 +254,7 @@ unsigned kw_migration_pace(const struct kw_migrator *migrator) {
     unsigned speed = 0;
     for (unsigned i = 0; migrator && i < SOURCES; i++) {
         const struct kw_migration *mig = &migrator->sources[i];
-        unsigned own = kw_pace_speed(&mig->pace, mig->options.limits, kw_clock_us());
+        unsigned own = kw_pace_speed(&mig->pace, &mig->options.settings->migration, kw_clock_us());
         if (mig->op.step != KW_MIGRATION_ENDED && own > speed) speed = own;
     }
     return speed ? speed : 100;

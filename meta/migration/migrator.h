@@ -13,6 +13,7 @@
 #include "cluster/migration/slot_set.h"
 #include "cluster/migration/throttle.h"
 #include "cluster/nodes/control_link.h"
+#include "meta/settings/settings.h"
 
 struct kw_failover;
 struct kw_migrator;
@@ -22,9 +23,7 @@ struct kw_migration_options {
     struct kw_raft_node *raft_node;          /* borrowed, like all other fields */
     struct kw_failover *failover;            /* monitors the nodes; must not be closed earlier */
     const struct kw_control_link_auth *auth; /* for the Redis nodes */
-    const long long *busy_timeout_ms;        /* read on each use */
-    const long long *affinity_ttl_s;         /* 'move-together-for'; read on each use */
-    const struct kw_pace_limits *limits;     /* read on each use */
+    const struct kw_meta_settings *settings; /* read on each use */
 };
 
 struct kw_migrator *kw_migration_new(uv_loop_t *loop, const struct kw_migration_options *options);

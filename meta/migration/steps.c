@@ -34,7 +34,7 @@ static const char locked_reason[] =
 /* ---- step completion */
 
 void kw_migration_record_work(struct kw_migration *mig, unsigned keys) {
-    kw_pace_record_batch(&mig->pace, mig->options.limits, keys, mig->step_started_us, kw_clock_us());
+    kw_pace_record_batch(&mig->pace, &mig->options.settings->migration, keys, mig->step_started_us, kw_clock_us());
 }
 
 void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason) {
@@ -409,7 +409,7 @@ static void query_members(struct kw_migration *mig, struct kw_migration_peer *pe
  */
 static bool awaits_laggard(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     return peer->lagging_ms && mig->progress.batch == KW_BATCH_NONE &&
-           kw_clock_ms() - peer->lagging_ms < (uint64_t)*mig->options.busy_timeout_ms;
+           kw_clock_ms() - peer->lagging_ms < (uint64_t)mig->options.settings->busy_timeout_ms;
 }
 
 static bool on_waited(struct kw_migration *mig, const redisReply *reply) {

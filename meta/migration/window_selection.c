@@ -44,7 +44,7 @@ static unsigned max_slots_at_once(const struct kw_migration *mig) {
 
 /* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
 static unsigned max_slots(const struct kw_migration *mig) {
-    unsigned share = (unsigned)mig->options.limits->share_percent;
+    unsigned share = (unsigned)mig->options.settings->migration.share_percent;
     if (!mig->fallback) {
         unsigned limit = max_slots_at_once(mig);
         return share * share < limit ? share * share : limit;
@@ -97,7 +97,7 @@ static bool on_counted(struct kw_migration *mig, const redisReply *reply) {
 static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *const *row) {
     long long keys = row[1]->integer, bytes = row[2]->integer;
     unsigned database = kw_namespace_database_of(row[4]->str, row[4]->len);
-    bool all_sized = keys <= mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS;
+    bool all_sized = keys <= mig->options.settings->migration.max_block_ms * KEYS_SIZED_PER_MS;
     if (all_sized && bytes <= KW_MIGRATION_KEY_BYTES) kw_slot_set_add(&mig->sending.small, slot);
     bool large_database = database && keys > DATABASE_KEYS_MAX;
     if (kw_slot_set_has(&mig->automatic, slot) && (database || keys > AUTOMATIC_KEYS_MAX)) {
@@ -158,7 +158,7 @@ static void add_slots(struct kw_migration *mig) {
         kw_migration_script(mig, &mig->from, mig->fallback ? kw_lua_migration_measure : kw_lua_migration_count, 0);
     if (mig->fallback) {
         kw_node_command_number(&call, CHUNK_KEYS);
-        kw_node_command_number(&call, mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS);
+        kw_node_command_number(&call, mig->options.settings->migration.max_block_ms * KEYS_SIZED_PER_MS);
     }
     for (unsigned slot = mig->measure_cursor;
          requested < chunk && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {

@@ -6,7 +6,6 @@
 #include "cluster/migration/operation_record.h"
 #include "cluster/restore.h"
 #include "meta/failover/failover.h"
-#include "meta/failover/missing_module.h"
 #include "meta/families/learning.h"
 #include "meta/history/commands.h"
 #include "meta/locks/quota.h"
@@ -34,12 +33,10 @@ static uint64_t slots_to_move(const struct kw_api *api) {
     return slots;
 }
 
-static uint64_t nodes_down(const struct kw_api *api, const struct kw_map *map) {
+static uint64_t count_nodes(const struct kw_api *api, bool (*matches)(const struct kw_failover *, const char *id)) {
+    const struct kw_map *map = kw_api_slot_map(api);
     uint64_t count = 0;
-    for (unsigned i = 0; i < map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_probe(api->failover, map->nodes[i].id);
-        count += probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
-    }
+    for (unsigned i = 0; i < map->node_count; i++) count += matches(api->failover, map->nodes[i].id);
     return count;
 }
 
@@ -138,13 +135,13 @@ void kw_api_metrics(void *ctx, struct kw_exposition *e) {
         {"keyway_meta_proxies", KW_GAUGE, count_records(api, KW_META_PROXIES), "Registered proxies."},
         {"keyway_meta_map_version", KW_GAUGE, map->version, "Version of the slot map."},
         {"keyway_meta_redis_nodes", KW_GAUGE, map->node_count, "Redis nodes in the cluster."},
-        {"keyway_meta_redis_nodes_down", KW_GAUGE, nodes_down(api, map), "Redis nodes that are unreachable from this metadata node."},
+        {"keyway_meta_redis_nodes_down", KW_GAUGE, count_nodes(api, kw_failover_is_down), "Redis nodes that are unreachable from this metadata node."},
         {"keyway_meta_unavailable_slots", KW_GAUGE, kw_api_unavailable_slots(api), "Slots that are unassigned, or whose primary is down or loading, as seen from this metadata node."},
         {"keyway_meta_failover_problems", KW_GAUGE, kw_failover_problems(api->failover, NULL), "Metadata nodes that cannot do their part in a failover. A follower counts only itself."},
         {"keyway_meta_failover_paused", KW_GAUGE, kw_failover_pause_left_ms(state) != 0, "1 while automatic failover is paused, otherwise 0."},
         {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
         {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
-        {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_failover_count_without_module(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
+        {"keyway_meta_redis_nodes_without_module", KW_GAUGE, count_nodes(api, kw_failover_lacks_module), "Running Redis nodes that have not loaded the Keyway module."},
         {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_outgrown_shards(api), "Shards that store a learned key family and are filling up faster than the others."},
         {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},

@@ -11,7 +11,7 @@
 #include "base/base.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/restore.h"
-#include "meta/failover/missing_module.h"
+#include "meta/failover/failover.h"
 #include "meta/families/commands.h"
 #include "meta/families/learning.h"
 #include "meta/history/commands.h"
@@ -133,9 +133,8 @@ static void check_shard(struct findings *all, unsigned shard) {
     unsigned replicas = 0, down = 0;
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->nodes[i].primary || map->nodes[i].primary_index != (int)shard) continue;
-        const struct kw_probe *probe = kw_failover_probe(all->api->failover, map->nodes[i].id);
         replicas++;
-        down += probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
+        down += kw_failover_is_down(all->api->failover, map->nodes[i].id);
         check_replica(all, i, primary);
         if (kw_failover_lacks_module(all->api->failover, map->nodes[i].id)) add(all, NO_MODULE, i);
     }

@@ -23,10 +23,9 @@
 
 struct kw_observer {
     uv_loop_t *loop;
-    struct kw_raft_node *raft_node; /* borrowed */
-    struct kw_discovery *discovery; /* owned; NULL if not observing */
-    const char *names;              /* borrowed; NULL if the nodes keep their addresses */
-    char *user, *password;          /* owned */
+    struct kw_raft_node *raft_node;          /* borrowed */
+    struct kw_discovery *discovery;          /* owned; NULL if not observing */
+    const struct kw_meta_settings *settings; /* borrowed */
     bool submitting;
     bool closing;
     struct kw_map *seed_map;  /* owned reference: the map that seeded discovery */
@@ -159,8 +158,6 @@ static void free_when_done(struct kw_observer *observer) {
     set_compared(observer, NULL, NULL);
     kw_topology_unref(observer->seen);
     kw_topology_unref(observer->written);
-    kw_free(observer->user);
-    kw_free(observer->password);
     kw_free(observer);
 }
 
@@ -259,9 +256,9 @@ static void start(struct kw_observer *observer, struct kw_map *map) {
     seeds_of(map, &seeds);
     struct kw_discovery_options options = {
         .seeds = seeds.data ? seeds.data : "",
-        .names = observer->names,
-        .user = observer->user,
-        .password = observer->password,
+        .names = observer->settings->cluster_nodes[0] ? observer->settings->cluster_nodes : NULL,
+        .user = observer->settings->cluster_username,
+        .password = observer->settings->cluster_password,
         .auth_impact = "Automatic failover is unavailable for its shard.",
         .on_topology = on_topology,
         .ctx = observer,
@@ -337,23 +334,19 @@ void kw_observer_update(struct kw_observer *observer, bool leader) {
 
 /* ---- lifecycle */
 
-struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *names,
-                                    const char *user, const char *password) {
+struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node,
+                                    const struct kw_meta_settings *settings) {
     struct kw_observer *observer = kw_calloc(1, sizeof(*observer));
     observer->loop = loop;
     observer->raft_node = raft_node;
-    observer->names = names[0] ? names : NULL;
-    kw_observer_set_auth(observer, user, password);
+    observer->settings = settings;
     return observer;
 }
 
-void kw_observer_set_auth(struct kw_observer *observer, const char *user, const char *password) {
-    char *old_user = observer->user, *old_password = observer->password;
-    observer->user = kw_strdup(user);
-    observer->password = kw_strdup(password);
-    kw_free(old_user);
-    kw_free(old_password);
-    if (observer->discovery) kw_discovery_set_auth(observer->discovery, user, password);
+void kw_observer_reload_auth(struct kw_observer *observer) {
+    const struct kw_meta_settings *settings = observer->settings;
+    if (observer->discovery)
+        kw_discovery_set_auth(observer->discovery, settings->cluster_username, settings->cluster_password);
 }
 
 void kw_observer_refresh(struct kw_observer *observer) {

@@ -14,21 +14,20 @@
 #include <uv.h>
 
 #include "cluster/topology/topology.h"
+#include "meta/settings/settings.h"
 #include "meta/state/slot_map.h"
 
 struct kw_observer;
 struct kw_raft_node;
 
-/*
- * `raft_node` and `names` are borrowed. `names` is a valid seed list that leads to nodes whose address has changed, or
- * "". `user` and `password` are copied, and may be "".
- */
-struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *names,
-                                    const char *user, const char *password);
+/* `raft_node` and `settings` are borrowed. */
+struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node,
+                                    const struct kw_meta_settings *settings);
 
 /* Starts, stops or re-evaluates. Call this after entries were applied or the role changed. */
 void kw_observer_update(struct kw_observer *observer, bool leader);
-void kw_observer_set_auth(struct kw_observer *observer, const char *user, const char *password);
+/* Call this after 'cluster-username' or 'cluster-password' has changed. */
+void kw_observer_reload_auth(struct kw_observer *observer);
 
 /* Polls the nodes again soon, for a client that waits for a change. `observer` may be NULL. */
 void kw_observer_refresh(struct kw_observer *observer);

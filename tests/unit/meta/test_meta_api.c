@@ -26,9 +26,8 @@ static struct kw_api_commands commands;
 
 /* Splits space-separated text into arguments and returns their count. */
 static size_t split_args(const char *text, struct kw_arg out[16]) {
-    const char *at = text, *end = text + strlen(text);
     size_t count = 0;
-    while (at < end && count < 16) out[count++] = kw_api_next_token(&at, end);
+    for (struct kw_arg rest = kw_arg_of(text); rest.len > 0 && count < 16;) out[count++] = kw_arg_cut(&rest, ' ');
     return count;
 }
 
@@ -305,15 +304,9 @@ static void test_secrets(void **state KW_UNUSED) {
     assert_false(kw_api_secret_equals("", &right));
 }
 
-static void test_addresses_and_tokens(void **state KW_UNUSED) {
+static void test_addresses(void **state KW_UNUSED) {
     assert_string_equal(kw_api_host_port("10.0.0.1", 7380).text, "10.0.0.1:7380");
     assert_string_equal(kw_api_host_port("::1", 7380).text, "[::1]:7380");
-    const char *at = "  one  two", *end = at + 10;
-    struct kw_arg token = kw_api_next_token(&at, end);
-    assert_int_equal(token.len, 3);
-    token = kw_api_next_token(&at, end);
-    assert_memory_equal(token.data, "two", 3);
-    assert_int_equal(kw_api_next_token(&at, end).len, 0);
 }
 
 /* ---- maps */
@@ -518,7 +511,7 @@ int main(void) {
         cmocka_unit_test(test_req_id_is_scoped_to_command),
         cmocka_unit_test(test_table_names_and_limits),
         cmocka_unit_test(test_secrets),
-        cmocka_unit_test(test_addresses_and_tokens),
+        cmocka_unit_test(test_addresses),
         cmocka_unit_test(test_ranges),
         cmocka_unit_test(test_observer_rejects_untrusted_views),
         cmocka_unit_test(test_accepts_consistent_settings),

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/error.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/prefix/state/internal.h"
 #include "meta/state/varint_fields.h"

@@ -877,9 +877,12 @@ static void observe(int a, int b, uint64_t c) {
 /* ---- Lifecycle */
 
 static void meta_start(int nth) {
-    static const bool enabled = true;
-    static const long long down_after_ms = DOWN_AFTER_MS, busy_timeout_ms = BUSY_TIMEOUT_MS, max_loss_s = 2;
-    static const bool disabled = false;
+    static const struct kw_meta_settings settings = {.secret = (char *)"",
+                                                     .failover = true,
+                                                     .primary_lease = true,
+                                                     .down_after_ms = DOWN_AFTER_MS,
+                                                     .busy_timeout_ms = BUSY_TIMEOUT_MS,
+                                                     .failover_max_loss_s = 2};
     struct kw_raft_node *raft_node = &metas[nth];
     struct kw_str vote = raft_node->vote;
     memset(raft_node, 0, sizeof(*raft_node));
@@ -888,16 +891,8 @@ static void meta_start(int nth) {
     raft_node->state = kw_meta_state_new();
     timers[nth][0] = NULL;
     apply(raft_node, NULL);
-    struct kw_failover_options options = {.raft_node = raft_node,
-                                          .secret = "",
-                                          .enabled = &enabled,
-                                          .down_after_ms = &down_after_ms,
-                                          .keep_lost = &disabled,
-                                          .lease = &enabled,
-                                          .busy_timeout_ms = &busy_timeout_ms,
-                                          .max_loss_s = &max_loss_s,
-                                          .fenced = are_fenced,
-                                          .ctx = raft_node};
+    struct kw_failover_options options = {
+        .raft_node = raft_node, .settings = &settings, .fenced = are_fenced, .ctx = raft_node};
     raft_node->failover = kw_failover_new((uv_loop_t *)(void *)raft_node, &options);
     kw_failover_update(raft_node->failover);
 }
