@@ -1,6 +1,6 @@
 /*
  * KEYWAY FAILOVER starts a manual failover, or pauses or resumes automatic failover. KEYWAY REBUILD makes a replica
- * copy its primary again. KEYWAY VOTE and ACCESS carry a follower's failure reports to the leader.
+ * copy its primary again. KEYWAY VOTE carries a follower's failure reports to the leader.
  */
 #include <stdio.h>
 
@@ -12,13 +12,13 @@
 
 #define PAUSE_MAX_MS (UINT64_C(365) * 24 * 3600 * 1000)
 
-/* VOTE id text */
+/* VOTE id text inaccessible problem */
 static void handle_vote(struct kw_api_call *call) {
-    uint64_t voter;
+    uint64_t voter, inaccessible;
     if (!kw_api_u64(&call->args[0], &voter)) {
         kw_str_resp_error(call->out, "ERR the metadata node ID must be a positive integer");
-    } else if (kw_api_require_leader(call)) {
-        kw_failover_vote(call->api->failover, voter, call->args[1].data, call->args[1].len);
+    } else if (kw_api_parse_number(call, 2, KW_TOPO_NODES_MAX, &inaccessible) && kw_api_require_leader(call)) {
+        kw_failover_vote(call->api->failover, voter, call->args[1], (unsigned)inaccessible, call->args[3]);
         kw_str_resp_simple(call->out, "OK");
     }
 }
@@ -135,23 +135,13 @@ static void on_tick(struct kw_api *api) {
         kw_api_discard(api, KW_META_CLUSTER, kw_arg_of(KW_FAILOVER_PAUSE_KEY), item.version);
 }
 
-/* ACCESS id count text */
-static void handle_access(struct kw_api_call *call) {
-    uint64_t voter, count;
-    if (!kw_api_parse_number(call, 0, UINT64_MAX, &voter) || !kw_api_parse_number(call, 1, KW_TOPO_NODES_MAX, &count))
-        return;
-    kw_failover_report_access(call->api->failover, voter, (unsigned)count, &call->args[2]);
-    kw_str_resp_simple(call->out, "OK");
-}
-
 /* clang-format off */
 static const struct kw_api_command commands[] = {
-    {"keyway|access", 5, KW_API_WRITE, KW_API_NO_ID, handle_access, 0, "<id> <count> <text>", "Report that Redis nodes reject a metadata node or deny it commands."},
     {"keyway|failover", -3, KW_API_WRITE, KW_API_NO_ID | KW_API_PARENT, handle_failover, 0, "<node of the shard> [TO <replica>] [FORCE]", "Promote a replica to primary. FORCE proceeds even if the primary is unreachable, which can lose writes."},
     {"keyway|failover|pause", -3, KW_API_WRITE, 0, handle_pause, 0, "[<milliseconds>]", "Stop replacing failed primaries automatically, for this long or until FAILOVER RESUME."},
     {"keyway|failover|resume", 3, KW_API_WRITE, 0, handle_resume, 0, "", "Resume automatic failover. Returns 1 if it was paused, and otherwise 0."},
     {"keyway|rebuild", -3, KW_API_WRITE, KW_API_NO_ID, handle_rebuild, 0, "<replica> [DRYRUN]", "Make a replica copy its primary again. Returns 1 once that has started. Repeat it while it returns 0."},
-    {"keyway|vote", 4, KW_API_WRITE, KW_API_NO_ID, handle_vote, 0, "<id> <text>", "Report the Redis nodes that a metadata node cannot reach."},
+    {"keyway|vote", 6, KW_API_WRITE, KW_API_NO_ID, handle_vote, 0, "<id> <text> <count> <problem>", "Report the Redis nodes that a metadata node cannot reach, and how many reject it or deny it commands."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_failover_feature = {commands, KW_ARRAY_LEN(commands), 0, {[KW_API_ON_TICK] = on_tick}};

@@ -92,13 +92,12 @@ void kw_failover_update_health(struct kw_failover *failover, uint64_t now) {
 void kw_failover_send_vote(struct kw_failover *failover) {
     struct kw_str problem = {0}, text = {0};
     unsigned inaccessible = kw_failover_describe_access(failover, &problem);
-    if (problem.len) kw_reporter_send_problem(failover->reporter, inaccessible, problem.data);
-    kw_str_deinit(&problem);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         if (probe) kw_vote_add(&text, probe->id, probe->health, probe->busy);
     }
-    kw_reporter_send(failover->reporter, &text);
+    kw_reporter_send(failover->reporter, &text, inaccessible, problem.len ? problem.data : "");
+    kw_str_deinit(&problem);
     kw_str_deinit(&text);
 }
 
@@ -129,15 +128,13 @@ void kw_failover_check_reachability(struct kw_failover *failover) {
     (void)kw_raft_node_transfer(failover->options.raft_node, other, NULL, NULL);
 }
 
-void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len) {
+void kw_failover_vote(struct kw_failover *failover, uint64_t voter, struct kw_arg text, unsigned inaccessible,
+                      struct kw_arg problem) {
     if (!failover) return;
-    kw_votes_record(&failover->votes, voter, text, len, kw_clock_ms());
+    struct kw_vote *vote = kw_votes_record(&failover->votes, voter, text.data, text.len, kw_clock_ms());
+    vote->inaccessible = inaccessible;
+    kw_str_append(&vote->problem, problem.data, problem.len);
     kw_task_schedule(&failover->task, 0);
-}
-
-void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
-                               const struct kw_arg *text) {
-    if (failover) kw_votes_record_problem(&failover->votes, voter, inaccessible, text->data, text->len);
 }
 
 /* A node that was already down when this process first saw it may have served until then. */

@@ -39,8 +39,9 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
  */
 void kw_failover_update(struct kw_failover *failover);
 
-/* Records the vote of another metadata node (votes.h). */
-void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len);
+/* Records the vote of another metadata node. The arguments are copied, and struct kw_vote describes them. */
+void kw_failover_vote(struct kw_failover *failover, uint64_t voter, struct kw_arg text, unsigned inaccessible,
+                      struct kw_arg problem);
 
 /*
  * Replaces the primary `from` with `to`, or with the best replica if `to` is NULL. `force` proceeds even if the primary
@@ -62,10 +63,6 @@ const char *kw_failover_alarm(const struct kw_failover *failover);
  * replaced, or serve again after a restart.
  */
 void kw_failover_report_canceled_handover(struct kw_failover *failover, const char *source);
-
-/* Records a follower's access problem, as described by kw_votes_record_problem. `text` is copied. */
-void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
-                               const struct kw_arg *text);
 
 /*
  * Returns the number of metadata nodes that cannot do their part in a failover. A follower knows only about itself.

@@ -43,15 +43,11 @@ int kw_reporter_command(struct kw_reporter *reporter, kw_control_link_reply_fn *
     return reporter->link ? kw_control_link_command(reporter->link, fn, ctx, argc, argv, NULL) : KW_EUNREACHABLE;
 }
 
-void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote) {
-    const char *argv[] = {"KEYWAY", "VOTE", reporter->self_id, vote->len ? vote->data : " "};
-    (void)kw_reporter_command(reporter, NULL, NULL, KW_ARRAY_LEN(argv), argv);
-}
-
-void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text) {
+void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote, unsigned inaccessible,
+                      const char *problem) {
     char count[16];
     snprintf(count, sizeof(count), "%u", inaccessible);
-    const char *argv[] = {"KEYWAY", "ACCESS", reporter->self_id, count, text};
+    const char *argv[] = {"KEYWAY", "VOTE", reporter->self_id, vote->len ? vote->data : " ", count, problem};
     (void)kw_reporter_command(reporter, NULL, NULL, KW_ARRAY_LEN(argv), argv);
 }
 

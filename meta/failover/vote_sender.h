@@ -17,10 +17,12 @@ struct kw_raft_node;
 struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret);
 /* Connects to the current leader, unless that is this node. Call it after a leader change. */
 void kw_reporter_follow(struct kw_reporter *reporter);
-/* Sends the vote (votes.h). It is dropped if the leader is unreachable. */
-void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote);
-/* Reports what impairs this node's access to the Redis nodes. Call it before each vote while the problem lasts. */
-void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text);
+/*
+ * Sends the vote (votes.h), and what impairs this node's access to the Redis nodes, or "". It is dropped if the leader
+ * is unreachable.
+ */
+void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote, unsigned inaccessible,
+                      const char *problem);
 /* Sends the leader any other command. Returns as kw_control_link_command does. */
 int kw_reporter_command(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc,
                         const char **argv);

@@ -12,11 +12,6 @@ void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health, boo
     kw_str_printf(text, "%s %s ", health == KW_HEALTH_GONE ? "gone" : busy ? "busy" : "silent", id);
 }
 
-static void clear_problem(struct kw_vote *vote) {
-    kw_str_clear(&vote->problem);
-    vote->inaccessible = 0;
-}
-
 /* Returns the voter's entry, or reuses the oldest one. */
 static struct kw_vote *entry_for(struct kw_votes *votes, uint64_t voter) {
     struct kw_vote *to = NULL;
@@ -25,19 +20,7 @@ static struct kw_vote *entry_for(struct kw_votes *votes, uint64_t voter) {
         if (at->voter == voter) return at;
         if (!to || at->at_ms < to->at_ms) to = at; /* unused, or from a removed member */
     }
-    to->voter = voter;
-    kw_str_clear(&to->text);
-    clear_problem(to);
     return to;
-}
-
-void kw_votes_record_problem(struct kw_votes *votes, uint64_t voter, unsigned inaccessible, const char *text,
-                             size_t len) {
-    struct kw_vote *vote = entry_for(votes, voter);
-    clear_problem(vote);
-    kw_str_append(&vote->problem, text, len);
-    vote->inaccessible = inaccessible;
-    vote->problem_renewed = true;
 }
 
 const struct kw_vote *kw_votes_find(const struct kw_votes *votes, uint64_t voter) {
@@ -47,13 +30,13 @@ const struct kw_vote *kw_votes_find(const struct kw_votes *votes, uint64_t voter
     return NULL;
 }
 
-void kw_votes_record(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms) {
+struct kw_vote *kw_votes_record(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms) {
     struct kw_vote *to = entry_for(votes, voter);
-    if (!to->problem_renewed) clear_problem(to);
-    to->problem_renewed = false;
-    to->at_ms = now_ms;
+    *to = (struct kw_vote){.voter = voter, .at_ms = now_ms, .text = to->text, .problem = to->problem};
+    kw_str_clear(&to->problem);
     kw_str_clear(&to->text);
     kw_str_append(&to->text, text, len);
+    return to;
 }
 
 void kw_votes_clear(struct kw_votes *votes) {

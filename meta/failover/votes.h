@@ -19,7 +19,6 @@ struct kw_vote {
     struct kw_str text;    /* owned; see kw_vote_add() */
     struct kw_str problem; /* owned; what impairs the voter's access to the Redis nodes; empty if nothing does */
     unsigned inaccessible; /* the number of Redis nodes that are up, but reject the voter or deny it commands */
-    bool problem_renewed;  /* since the previous vote */
 };
 
 struct kw_votes {
@@ -29,11 +28,8 @@ struct kw_votes {
 /* Adds a node that is down to the text of a vote: "gone ID ", "busy ID " or "silent ID ". */
 void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health, bool busy);
 
-/* Replaces a metadata node's previous vote. */
-void kw_votes_record(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms);
-/* Records a voter's access problem. A voter repeats it before each vote, so a vote without one clears it. */
-void kw_votes_record_problem(struct kw_votes *votes, uint64_t voter, unsigned inaccessible, const char *text,
-                             size_t len);
+/* Replaces a metadata node's previous vote. Returns the new one, which has no access problem yet. */
+struct kw_vote *kw_votes_record(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms);
 /* Returns the voter's last vote, borrowed until the next change, or NULL. */
 const struct kw_vote *kw_votes_find(const struct kw_votes *votes, uint64_t voter);
 void kw_votes_clear(struct kw_votes *votes);

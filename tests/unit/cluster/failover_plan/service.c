@@ -364,7 +364,8 @@ void __wrap_kw_raft_node_stats(struct kw_raft_node *raft_node, struct kw_raft_no
 /* ---- Votes */
 
 static void on_vote(int voter, int leader, uint64_t b KW_UNUSED) {
-    kw_failover_vote(metas[leader].failover, (uint64_t)voter + 1, metas[voter].vote.data, metas[voter].vote.len);
+    const struct kw_arg text = {metas[voter].vote.data, metas[voter].vote.len};
+    kw_failover_vote(metas[leader].failover, (uint64_t)voter + 1, text, 0, kw_arg_of(""));
 }
 
 struct kw_reporter *__wrap_kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret);
@@ -378,9 +379,10 @@ void __wrap_kw_reporter_follow(struct kw_reporter *reporter) {
     (void)reporter;
 }
 
-void __wrap_kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote);
-void __wrap_kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote) {
-    struct kw_raft_node *raft_node = (void *)reporter;
+void __wrap_kw_reporter_send(struct kw_reporter *to, const struct kw_str *vote, unsigned count, const char *problem);
+void __wrap_kw_reporter_send(struct kw_reporter *to, const struct kw_str *vote, unsigned count, const char *problem) {
+    struct kw_raft_node *raft_node = (void *)to;
+    (void)count, (void)problem;
     kw_str_clear(&raft_node->vote);
     kw_str_append(&raft_node->vote, vote->data, vote->len);
     if (sim.leader == NONE || sim.leader == raft_node->nth || sim_chance(sim.loss)) return;
@@ -633,11 +635,6 @@ void service_notify(int node) {
     for (int meta = 0; meta < METAS; meta++) {
         if (metas[meta].failover) schedule_refresh(meta, node);
     }
-}
-
-void __wrap_kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text);
-void __wrap_kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text) {
-    (void)reporter, (void)inaccessible, (void)text;
 }
 
 /* ---- Prober API */
