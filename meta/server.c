@@ -29,7 +29,7 @@
 #include "meta/migration/migrator.h"
 #include "meta/proxies/registry.h"
 #include "meta/settings/settings.h"
-#include "meta/status/site.h"
+#include "meta/status/status.h"
 #include "meta/topology/observer.h"
 #include "raft/node.h"
 

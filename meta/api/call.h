@@ -242,6 +242,12 @@ void *kw_api_feature_state(const struct kw_api *api, const struct kw_api_feature
 void kw_api_close_handle(struct kw_api *api, uv_handle_t *handle);
 bool kw_api_needs_secret(const struct kw_api *api);
 
+/* ---- connection.c */
+/* Compares in constant time. */
+bool kw_api_secret_equals(const char *secret, const struct kw_arg *given);
+/* Returns true if AUTH accepts these credentials. */
+bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password);
+
 /* ---- dispatch.c: no I/O */
 /* Merges the commands of a NULL-terminated feature list. The caller frees table->entries. */
 void kw_api_commands_init(struct kw_api_commands *table, const struct kw_api_feature *const *features);

@@ -2,8 +2,6 @@
  * The connection commands: CLIENT, PING, ECHO, HELLO, AUTH, SELECT, RESET, QUIT and SHUTDOWN, with the same replies as
  * Redis 7.0.
  */
-#include "meta/api/connection.h"
-
 #include <netinet/in.h>
 #include <stdio.h>
 #include <string.h>
@@ -12,6 +10,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/net/address.h"
+#include "meta/api/call.h"
 
 /* ---- CLIENT */
 

@@ -207,10 +207,9 @@ static void publish_fence(struct kw_api *api) {
 
 static void publish_migration(struct kw_api *api) {
     struct kw_migration_op op = {0};
-    struct kw_ptable_item item;
-    kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
-    if (item.version == api->watchers->migration_version) return;
-    api->watchers->migration_version = item.version;
+    uint64_t version = kw_meta_state_version(kw_api_state(api), KW_META_OPERATIONS, KW_MIGRATION_KEY);
+    if (version == api->watchers->migration_version) return;
+    api->watchers->migration_version = version;
     bool runs = kw_operations_read_migration(&op, kw_api_state(api)) && op.step != KW_MIGRATION_ENDED;
     if (!runs || op.transfer_count > 0) publish(api, MIGRATION, runs ? kw_migration_op_id(&op) : 0, 0);
     kw_migration_op_deinit(&op);
@@ -244,8 +243,7 @@ static void publish_lock_events(struct kw_api *api) {
 }
 
 uint64_t kw_api_scripts_flushed(const struct kw_api *api) {
-    struct kw_ptable_item item;
-    return kw_api_lookup(api, KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY, &item) ? item.version : 0;
+    return kw_meta_state_version(kw_api_state(api), KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY);
 }
 
 /* The map precedes the fence: when a fence is lifted, proxies must already know the new primary. */
@@ -329,14 +327,6 @@ static struct kw_map *find_retained_map(const struct kw_api *api, uint64_t versi
     return NULL;
 }
 
-static void watch_start(struct kw_api_session *session) {
-    struct kw_api *api = session->api;
-    if (session->watch.active) return;
-    session->watch.active = true;
-    LIST_INSERT_HEAD(&api->watchers->sessions, session, watch.link);
-    api->watcher_count++;
-}
-
 void kw_api_watch_stop(struct kw_api_session *session) {
     struct kw_api *api = session->api;
     kw_map_unref(session->watch.sent);
@@ -372,15 +362,23 @@ static void push_heartbeat(struct kw_api_session *session) {
     kw_chunk_unref(alive);
 }
 
-void kw_api_watch_leader(struct kw_api_call *call) {
+/* Sends the reply in call->out ahead of all pushes, and subscribes the session. Returns false if it was closed. */
+static bool watch_start(struct kw_api_call *call, bool leader_only) {
     struct kw_api_session *session = call->session;
-    kw_str_resp_int(call->out, call->api->options.settings->id);
     kw_api_reply(session, call->out);
-    kw_str_clear(call->out); /* already queued, ahead of the pushes */
-    if (session->closing) return;
-    session->watch.leader_only = true;
-    watch_start(session);
-    push_heartbeat(session);
+    kw_str_clear(call->out); /* already queued */
+    if (session->closing) return false;
+    session->watch.leader_only = leader_only;
+    if (session->watch.active) return true;
+    session->watch.active = true;
+    LIST_INSERT_HEAD(&call->api->watchers->sessions, session, watch.link);
+    call->api->watcher_count++;
+    return true;
+}
+
+void kw_api_watch_leader(struct kw_api_call *call) {
+    kw_str_resp_int(call->out, call->api->options.settings->id);
+    if (watch_start(call, true)) push_heartbeat(call->session);
 }
 
 /* WATCH [VERSION v | LEADER] */
@@ -404,11 +402,7 @@ void kw_api_watch(struct kw_api_call *call) {
     kw_map_unref(session->watch.sent);
     session->watch.sent = has ? kw_map_ref(has) : NULL;
     kw_str_resp_simple(call->out, "OK");
-    kw_api_reply(session, call->out);
-    kw_str_clear(call->out); /* already queued, ahead of the pushes */
-    if (session->closing) return;
-    session->watch.leader_only = false;
-    watch_start(session);
+    if (!watch_start(call, false)) return;
     push_map(session);
     push_heartbeat(session);
     push_topic(session, CONFIG);

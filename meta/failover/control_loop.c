@@ -189,9 +189,8 @@ static void check_fence(struct kw_failover *failover, uint64_t now) {
 unsigned kw_durability_weakest(const struct kw_meta_state *state) {
     for (unsigned level = 1; level <= KW_DURABLE_MAX; level++) {
         char key[KW_DURABLE_KEY_SIZE];
-        struct kw_ptable_item item;
         snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
-        if (kw_meta_state_get(state, KW_META_FAMILIES, key, &item)) return level;
+        if (kw_meta_state_version(state, KW_META_FAMILIES, key)) return level;
     }
     return 0;
 }

@@ -40,10 +40,9 @@ static bool is_node_idle(const struct kw_failover *failover, unsigned index) {
 /* Returns true if no shard is degraded, and no failover, migration, backup, restore or failover pause is active. */
 static bool is_idle(const struct kw_failover *failover) {
     const struct kw_meta_state *state = kw_failover_state(failover);
-    struct kw_ptable_item item;
     if (failover->op_version || kw_operations_is_migrating(state) || kw_failover_pause_left_ms(state) != 0 ||
-        kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) ||
-        kw_meta_state_get(state, KW_META_FAMILIES, KW_RESTORE_KEY, &item))
+        kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE) ||
+        kw_meta_state_version(state, KW_META_FAMILIES, KW_RESTORE_KEY))
         return false;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         if (shard_of(failover, i) >= 0 && !is_node_idle(failover, i)) return false;

@@ -263,7 +263,7 @@ static bool may_lag(const struct kw_failover *failover, const struct shards *sha
     bool has_failed =
         node_state->health == KW_HEALTH_GONE || (node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy);
     return !has_failed && informed_probe(failover, member) && !kw_operations_is_migrating(state) &&
-           !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &(struct kw_ptable_item){0});
+           !kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE);
 }
 
 /* An extension must predate its quorum read. A newer one needs another commit, so replacing each would starve all. */

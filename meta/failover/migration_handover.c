@@ -141,11 +141,9 @@ bool kw_handover_is_known(const struct kw_meta_state *state, int shard, const st
 /* Returns the size of the largest key that a change of the key families is moving, if it is large, or 0. */
 static unsigned long long large_family_key_bytes(const struct kw_meta_state *state) {
     enum { LARGE_BYTES = 8 << 20 };
-    struct kw_ptable_item item;
-    if (!kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) ||
-        !kw_starts_with(item.value, item.value_len, "move "))
-        return 0;
-    size_t bytes = kw_digits((const char *)item.value + strlen("move "), (const char *)item.value + item.value_len);
+    struct kw_arg change = kw_meta_state_value(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE);
+    if (!kw_starts_with(change.data, change.len, "move ")) return 0;
+    size_t bytes = kw_digits(change.data + strlen("move "), change.data + change.len);
     return bytes >= LARGE_BYTES ? bytes : 0;
 }
 

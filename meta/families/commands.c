@@ -35,20 +35,16 @@ static struct families *state_of(const struct kw_api *api) {
 
 /* Returns the version of the active families, or 0 if they were never set. */
 static uint64_t families_version(const struct kw_api *api) {
-    struct kw_ptable_item item;
-    return kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_ROW, &item) ? item.version : 0;
+    return kw_meta_state_version(kw_api_state(api), KW_META_FAMILIES, KW_FAMILIES_ROW);
 }
 
 const struct kw_families *kw_api_families(const struct kw_api *api) {
     struct families *state = state_of(api);
-    struct kw_ptable_item item;
-    kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_ROW, &item);
-    if (item.version != state->version) {
-        char why[160], *lines = kw_strndup(item.value, item.value_len);
+    uint64_t version = families_version(api);
+    if (version != state->version) {
         kw_families_free(state->parsed);
-        state->parsed = kw_families_new(lines, why, sizeof(why));
-        state->version = item.version;
-        kw_free(lines);
+        state->parsed = kw_mover_parse(kw_meta_state_value(kw_api_state(api), KW_META_FAMILIES, KW_FAMILIES_ROW));
+        state->version = version;
     }
     return state->parsed ? state->parsed : &kw_families_none;
 }
@@ -175,11 +171,6 @@ static void handle_family_state(struct kw_api_call *call) {
 
 enum { COUNTS_TTL_MS = 30 * 1000, ROWS_MAX = 10000 };
 
-/* Returns the head of the list. */
-static struct counts **all_counts(const struct kw_api *api) {
-    return &state_of(api)->counts;
-}
-
 static void drop_counts(struct counts **at) {
     struct counts *entry = *at;
     *at = entry->next;
@@ -199,7 +190,7 @@ static void note_uses(struct kw_api *api, const struct kw_args *before, const st
 }
 
 static void store_counts(struct kw_api *api, const struct kw_arg *args, size_t count) {
-    struct counts **at = all_counts(api);
+    struct counts **at = &state_of(api)->counts;
     size_t rows = 0;
     for (; *at && !(kw_arg_equals(args[0], (*at)->id) && kw_arg_equals(args[1], (*at)->worker)); rows++)
         at = &(*at)->next;
@@ -212,13 +203,8 @@ static void store_counts(struct kw_api *api, const struct kw_arg *args, size_t c
     entry->id = kw_strndup(args[0].data, args[0].len);
     entry->worker = kw_strndup(args[1].data, args[1].len);
     kw_args_add(&entry->values, args + 2, count - 2);
-    entry->next = *all_counts(api);
-    *all_counts(api) = entry;
-}
-
-/* Returns true for the counters of another proxy that refer to the current families. */
-static bool is_wanted(const struct kw_api *api, const struct counts *entry, const struct kw_arg *requester) {
-    return entry->families == families_version(api) && !kw_arg_equals(*requester, entry->id);
+    entry->next = state_of(api)->counts;
+    state_of(api)->counts = entry;
 }
 
 /* COUNTS id [worker [value ...]]: replaces a worker's counters or, without a worker, returns those of other proxies. */
@@ -231,18 +217,18 @@ static void handle_family_counts(struct kw_api_call *call) {
         kw_str_resp_simple(call->out, "OK");
         return;
     }
-    for (const struct counts *entry = *all_counts(api); entry; entry = entry->next) {
-        if (!is_wanted(api, entry, &call->args[0])) continue;
+    for (const struct counts *entry = state_of(api)->counts; entry; entry = entry->next) {
+        /* Only the counters of another proxy that refer to the current families count. */
+        if (entry->families != families_version(api) || kw_arg_equals(call->args[0], entry->id)) continue;
         for (size_t i = 0; i < entry->values.argc; i++)
-            kw_str_resp_bulk(&values.items, entry->values.argv[i].data, entry->values.argv[i].len);
-        values.count += entry->values.argc;
+            kw_api_list_add(&values, entry->values.argv[i].data, entry->values.argv[i].len);
     }
     kw_api_list_write(&values, call->out);
 }
 
 static void expire_counts(struct kw_api *api) {
     uint64_t now = uv_now(api->loop);
-    for (struct counts **at = all_counts(api); *at;) {
+    for (struct counts **at = &state_of(api)->counts; *at;) {
         if (!api->leading || now - (*at)->at_ms > COUNTS_TTL_MS) {
             drop_counts(at);
         } else {
@@ -270,7 +256,7 @@ static void on_leadership(struct kw_api *api) {
 }
 
 static void on_free(struct kw_api *api) {
-    while (*all_counts(api)) drop_counts(all_counts(api));
+    while (state_of(api)->counts) drop_counts(&state_of(api)->counts);
     kw_families_free(state_of(api)->parsed);
 }
 

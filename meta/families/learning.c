@@ -28,7 +28,7 @@ static void update(struct kw_api *api) {
 void kw_learning_warnings(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_learner *learner = kw_learning_state(api)->learner;
     const struct kw_prefix_row *row;
-    (void)kw_learning_list_outgrown(api, list);
+    (void)kw_learning_outgrown_shards(api, list);
     for (size_t i = 0; learner && (row = kw_learner_row(learner, i)); i++) {
         if (row->verdict != KW_VERDICT_LONG_PAUSE && row->verdict != KW_VERDICT_TOO_LARGE) continue;
         kw_api_list_printf(

@@ -13,8 +13,11 @@ void kw_learning_note_use(struct kw_api *api, struct kw_arg name);
 /* Returns true if a queue that is in use will not get a family soon. */
 bool kw_learning_has_given_up(const struct kw_api *api);
 
-/* Counts the shards that hold a learned family and are filling up faster than the others. */
-unsigned kw_learning_outgrown_shards(const struct kw_api *api);
+/*
+ * Counts the shards that hold a learned family and are filling up faster than the others. Adds a warning for each,
+ * unless `list` is NULL.
+ */
+unsigned kw_learning_outgrown_shards(const struct kw_api *api, struct kw_api_list *list);
 /* Adds a warning for each of those, and for each queue that is too large to learn. */
 void kw_learning_warnings(const struct kw_api *api, struct kw_api_list *list);
 

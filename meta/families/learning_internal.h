@@ -60,8 +60,6 @@ const char *kw_learning_choose_tag(const struct kw_api *api, const struct kw_fam
 bool kw_learning_is_outgrown(const struct kw_api *api, unsigned node);
 /* Returns the percentage of maxmemory up to which a new family leaves its shard short of being outgrown. */
 unsigned kw_learning_memory_limit_percent(const struct kw_api *api);
-/* Returns the number of outgrown shards with a learned family. Adds a warning for each, unless `list` is NULL. */
-unsigned kw_learning_list_outgrown(const struct kw_api *api, struct kw_api_list *list);
 
 /* ---- learning_job.c */
 

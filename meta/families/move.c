@@ -54,18 +54,16 @@ void kw_mover_end_change(struct kw_family_mover *mover) {
 /* ---- commands to the nodes */
 
 static void start_call(struct kw_node_command *call, const struct kw_family_mover *mover, const char *action) {
-    uint64_t change = kw_mover_version(kw_mover_state(mover), KW_FAMILIES_CHANGE);
+    uint64_t change = kw_mover_version(mover, KW_FAMILIES_CHANGE);
     kw_node_command_text(call, "KW.MOVE");
     kw_node_command_text(call, action);
-    kw_node_command_number(call,
-                           (long long)(change ? change : kw_mover_version(kw_mover_state(mover), KW_FAMILIES_ROW)));
+    kw_node_command_number(call, (long long)(change ? change : kw_mover_version(mover, KW_FAMILIES_ROW)));
 }
 
 void kw_mover_send_state(struct kw_family_mover *mover, struct kw_family_shard *shard, const char *phase,
                          const struct kw_families *from, const struct kw_families *to) {
-    uint64_t version;
     struct kw_node_command call = {0};
-    struct kw_arg text = kw_mover_lookup(kw_mover_state(mover), from ? KW_FAMILIES_CHANGE : KW_FAMILIES_ROW, &version);
+    struct kw_arg text = kw_mover_value(mover, from ? KW_FAMILIES_CHANGE : KW_FAMILIES_ROW);
     const struct kw_arg fields[] = {kw_arg_of(phase), kw_families_encoded(from ? from : &kw_families_none),
                                     kw_families_encoded(to), text};
     start_call(&call, mover, "SET");
@@ -104,10 +102,9 @@ static void send_action(struct kw_family_mover *mover, enum kw_mover_step step, 
 
 static void begin(struct kw_family_mover *mover) {
     KW_ASSERT(!mover->request && mover->step == KW_MOVER_IDLE);
-    uint64_t version;
     struct kw_mover_request *request = mover->request = STAILQ_FIRST(&mover->queue);
     STAILQ_REMOVE_HEAD(&mover->queue, link);
-    mover->from = kw_mover_parse(kw_mover_lookup(kw_mover_state(mover), KW_FAMILIES_ROW, &version));
+    mover->from = kw_mover_parse(kw_mover_value(mover, KW_FAMILIES_ROW));
     if (mover->from) mover->to = request->fields.edit(request->fields.ctx, mover->from, &mover->description);
     if (!mover->to) {
         kw_mover_reject(mover, KW_FAMILY_FAILED, "%s",
@@ -261,7 +258,7 @@ static void retry_move(struct kw_family_mover *mover) {
 
 static bool awaits_proxies(struct kw_family_mover *mover) {
     if (kw_clock_ms() >= mover->deadline_ms ||
-        mover->options.is_loaded(mover->options.ctx, kw_mover_version(kw_mover_state(mover), KW_FAMILIES_ROW)))
+        mover->options.is_loaded(mover->options.ctx, kw_mover_version(mover, KW_FAMILIES_ROW)))
         return false;
     kw_task_schedule(&mover->task, 1);
     return true;
@@ -284,13 +281,11 @@ static void settle(struct kw_family_mover *mover) {
 /* ---- the control loop */
 
 static void run_idle(struct kw_family_mover *mover) {
-    uint64_t version;
-    struct kw_arg change = kw_mover_lookup(kw_mover_state(mover), KW_FAMILIES_CHANGE, &version);
     mover->round.error[0] = '\0';
     if (!mover->has_caught_up) {
         kw_mover_submit(mover, &(struct kw_record){.type = KW_RECORD_NOP});
-    } else if (version) {
-        kw_mover_resume(mover, change);
+    } else if (kw_mover_version(mover, KW_FAMILIES_CHANGE)) {
+        kw_mover_resume(mover, kw_mover_value(mover, KW_FAMILIES_CHANGE));
     } else if (!kw_mover_reconcile(mover) && !STAILQ_EMPTY(&mover->queue)) {
         begin(mover);
     }

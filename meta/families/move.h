@@ -11,6 +11,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "base/arg.h"
 #include "base/str.h"
 
 struct kw_failover;
@@ -76,6 +77,9 @@ void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_fami
 bool kw_family_mover_cancel(struct kw_family_mover *mover);
 /* Returns why the running move is stalled, or NULL. Valid for this loop iteration. `mover` may be NULL. */
 const char *kw_family_mover_alarm(const struct kw_family_mover *mover);
+
+/* Returns the families (owned), or NULL if a newer version wrote them. */
+struct kw_families *kw_mover_parse(struct kw_arg lines);
 
 /* Returns true if a node must not receive slots yet, because keys are moving or it lacks the current families. */
 bool kw_families_delay_slots(const struct kw_meta_state *state, const struct kw_probe *target);

@@ -72,7 +72,7 @@ bool kw_mover_check_cluster(struct kw_family_mover *mover) {
         return kw_mover_reject(mover, KW_FAMILY_FAILED, "no cluster is attached, so the families are static");
     if (kw_operations_is_migrating(state))
         return kw_mover_reject(mover, KW_FAMILY_BUSY, "a slot migration is in progress");
-    if (kw_mover_version(state, KW_RESTORE_KEY))
+    if (kw_mover_version(mover, KW_RESTORE_KEY))
         return kw_mover_reject(mover, KW_FAMILY_BUSY, "a restore has not finished");
     return check_nodes(mover, kw_meta_state_map(state));
 }

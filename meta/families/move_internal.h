@@ -61,11 +61,9 @@ void kw_mover_send_state(struct kw_family_mover *mover, struct kw_family_shard *
 /* ---- move_record.c */
 
 const struct kw_meta_state *kw_mover_state(const struct kw_family_mover *mover);
-/* Returns the record's value, and sets `*version` to 0 if there is none. */
-struct kw_arg kw_mover_lookup(const struct kw_meta_state *state, const char *key, uint64_t *version);
-uint64_t kw_mover_version(const struct kw_meta_state *state, const char *key);
-/* Returns the families (owned), or NULL if a newer version wrote them. */
-struct kw_families *kw_mover_parse(struct kw_arg lines);
+/* These read a record of the families table. One that does not exist is empty, and has version 0. */
+uint64_t kw_mover_version(const struct kw_family_mover *mover, const char *key);
+struct kw_arg kw_mover_value(const struct kw_family_mover *mover, const char *key);
 void kw_mover_submit(struct kw_family_mover *mover, const struct kw_record *record);
 /* Writes the event and the active families, unless their data is NULL, and writes or deletes the change record. */
 void kw_mover_record(struct kw_family_mover *mover, enum kw_mover_step step, struct kw_arg event, struct kw_arg active,

@@ -22,17 +22,12 @@ const struct kw_meta_state *kw_mover_state(const struct kw_family_mover *mover) 
     return kw_raft_node_state(mover->task.raft_node);
 }
 
-struct kw_arg kw_mover_lookup(const struct kw_meta_state *state, const char *key, uint64_t *version) {
-    struct kw_ptable_item item;
-    bool exists = kw_meta_state_get(state, KW_META_FAMILIES, key, &item);
-    *version = exists ? item.version : 0;
-    return exists ? (struct kw_arg){item.value, item.value_len} : kw_arg_of("");
+uint64_t kw_mover_version(const struct kw_family_mover *mover, const char *key) {
+    return kw_meta_state_version(kw_mover_state(mover), KW_META_FAMILIES, key);
 }
 
-uint64_t kw_mover_version(const struct kw_meta_state *state, const char *key) {
-    uint64_t version;
-    (void)kw_mover_lookup(state, key, &version);
-    return version;
+struct kw_arg kw_mover_value(const struct kw_family_mover *mover, const char *key) {
+    return kw_meta_state_value(kw_mover_state(mover), KW_META_FAMILIES, key);
 }
 
 struct kw_families *kw_mover_parse(struct kw_arg lines) {
@@ -43,9 +38,9 @@ struct kw_families *kw_mover_parse(struct kw_arg lines) {
 }
 
 bool kw_families_delay_slots(const struct kw_meta_state *state, const struct kw_probe *target) {
-    uint64_t version;
-    bool has_families = kw_mover_lookup(state, KW_FAMILIES_ROW, &version).len > 0;
-    return kw_mover_version(state, KW_FAMILIES_CHANGE) ||
+    uint64_t version = kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_ROW);
+    bool has_families = kw_meta_state_value(state, KW_META_FAMILIES, KW_FAMILIES_ROW).len > 0;
+    return kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE) ||
            (has_families && target && target->info.has_module && (uint64_t)target->info.families_serial != version);
 }
 
@@ -76,7 +71,7 @@ void kw_mover_submit(struct kw_family_mover *mover, const struct kw_record *reco
 }
 
 static void add_write(struct kw_str *group, const struct kw_family_mover *mover, const char *key, struct kw_arg value) {
-    uint64_t version = kw_mover_version(kw_mover_state(mover), key);
+    uint64_t version = kw_mover_version(mover, key);
     struct kw_record record = kw_record_set(KW_META_FAMILIES, key, value.data, value.len, version);
     if (value.data || version) kw_record_encode(group, &record);
 }
@@ -100,7 +95,7 @@ void kw_mover_record_change(struct kw_family_mover *mover, enum kw_mover_step st
     kw_str_printf(&text, "%s %" PRIu64 " %s\n%s" SEPARATOR "%s", step == KW_MOVER_DECIDING ? "move" : "prepare",
                   mover->largest, mover->description.data, kw_families_text(mover->from), kw_families_text(mover->to));
     /* A proxy must not store its configured families in the meantime. */
-    kw_mover_record(mover, step, none, kw_mover_version(kw_mover_state(mover), KW_FAMILIES_ROW) ? none : kw_arg_of(""),
+    kw_mover_record(mover, step, none, kw_mover_version(mover, KW_FAMILIES_ROW) ? none : kw_arg_of(""),
                     (struct kw_arg){text.data, text.len});
     kw_str_deinit(&text);
 }

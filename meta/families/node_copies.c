@@ -28,8 +28,8 @@ static long long serial_on(const struct kw_family_mover *mover, const struct kw_
 
 bool kw_mover_reconcile(struct kw_family_mover *mover) {
     const struct kw_map *map = kw_meta_state_map(kw_mover_state(mover));
-    uint64_t version;
-    struct kw_arg lines = kw_mover_lookup(kw_mover_state(mover), KW_FAMILIES_ROW, &version);
+    uint64_t version = kw_mover_version(mover, KW_FAMILIES_ROW);
+    struct kw_arg lines = kw_mover_value(mover, KW_FAMILIES_ROW);
     long long newest = 0;
     bool differs = false;
     for (unsigned i = 0; i < map->node_count; i++) {
@@ -38,8 +38,8 @@ bool kw_mover_reconcile(struct kw_family_mover *mover) {
         if (serial > newest) newest = serial;
     }
     kw_family_round_connect(&mover->round, differs);
-    bool adopts = newest > (long long)version || (newest && newest != (long long)version &&
-                                                  !kw_mover_version(kw_mover_state(mover), KW_FAMILIES_EVENT));
+    bool adopts = newest > (long long)version ||
+                  (newest && newest != (long long)version && !kw_mover_version(mover, KW_FAMILIES_EVENT));
     struct kw_families *active = differs && !adopts && STAILQ_EMPTY(&mover->queue) ? kw_mover_parse(lines) : NULL;
     for (unsigned i = 0; i < mover->round.count && mover->step == KW_MOVER_IDLE; i++) {
         struct kw_family_shard *shard = &mover->round.shards[i];

@@ -73,7 +73,7 @@ unsigned kw_learning_memory_limit_percent(const struct kw_api *api) {
     return limit < OUTGROWN_PERCENT - 5 ? OUTGROWN_PERCENT - 5 : (unsigned)limit;
 }
 
-unsigned kw_learning_list_outgrown(const struct kw_api *api, struct kw_api_list *list) {
+unsigned kw_learning_outgrown_shards(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_map *map = kw_api_slot_map(api);
     const struct kw_families *families = kw_api_families(api);
     unsigned outgrown = 0;
@@ -93,8 +93,4 @@ unsigned kw_learning_list_outgrown(const struct kw_api *api, struct kw_api_list 
             kw_families_name(families, family));
     }
     return outgrown;
-}
-
-unsigned kw_learning_outgrown_shards(const struct kw_api *api) {
-    return kw_learning_list_outgrown(api, NULL);
 }

@@ -203,7 +203,6 @@ static void merge_lock_prefix(struct kw_meta_state *state, struct kw_meta_state 
 }
 
 static void merge_backup(struct kw_meta_state *state, struct kw_meta_state *backup) {
-    struct kw_ptable_item flush;
     uint64_t clock = skip_lost_versions(backup->clock, kw_meta_version_floor(state));
     if (state->clock < clock) state->clock = clock;
     if (state->recovery_epoch < backup->recovery_epoch) state->recovery_epoch = backup->recovery_epoch;
@@ -214,8 +213,7 @@ static void merge_backup(struct kw_meta_state *state, struct kw_meta_state *back
     state->tables[KW_META_CONFIG] = kw_ptable_new();
     copy_records(state, backup, KW_META_CONFIG, 0);
     copy_records(state, backup, KW_META_USERS, 0); /* a backup without users must not open the cluster */
-    kw_meta_state_get(backup, KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY, &flush);
-    copy_records(state, backup, KW_META_SCRIPTS, flush.version);
+    copy_records(state, backup, KW_META_SCRIPTS, kw_meta_state_version(backup, KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY));
     merge_families(state, backup);
     merge_lock_prefix(state, backup);
     kw_meta_drop_parts(state);

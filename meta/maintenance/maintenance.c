@@ -20,6 +20,7 @@
 #include "base/secret.h"
 #include "base/table.h"
 #include "cluster/redis_reply.h"
+#include "meta/api/call.h"
 #include "meta/maintenance/internal.h"
 #include "meta/state/state.h"
 #include "raft/node.h"
@@ -237,8 +238,8 @@ static void end_release(struct kw_maintenance *maint, const struct kw_str *failu
 }
 
 static void list_unrestored(const struct kw_maintenance *maint, struct kw_str *out) {
-    struct kw_str items = {0}, text = {0};
-    size_t count = 0;
+    struct kw_api_list list = {0};
+    struct kw_str text = {0};
     for (const struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node;
          node = kw_maintenance_next_node(maint, node)) {
         const struct kw_str *problem = &node->problems[KW_PROBLEM_MANAGED_SETTINGS];
@@ -250,12 +251,9 @@ static void list_unrestored(const struct kw_maintenance *maint, struct kw_str *o
                "maintenance: Cannot restore the settings of Redis node %s. Its automatic failover may stay disabled. "
                "Run `keyway-cli detach --nodes HOST:PORT`.",
                text.data);
-        kw_str_resp_text(&items, text.data);
-        count++;
+        kw_api_list_add(&list, text.data, text.len);
     }
-    kw_str_resp_array(out, count);
-    if (count > 0) kw_str_append(out, items.data, items.len);
-    kw_str_deinit(&items);
+    kw_api_list_write(&list, out);
     kw_str_deinit(&text);
 }
 

@@ -76,14 +76,13 @@ static bool is_denied(const struct kw_api *api, struct kw_str *why) {
 /* Checks that a migration can start. Returns false after writing an error. */
 static bool can_start(struct kw_api_call *call, struct plan *plan) {
     const struct kw_meta_state *state = kw_api_state(call->api);
-    struct kw_ptable_item item;
     struct kw_migration_op last = {0};
     struct kw_str obstacle = {0};
     const char *why = NULL;
-    bool exists = kw_api_lookup(call->api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
-    bool ended = !exists || (kw_operations_read_migration(&last, state) && last.step == KW_MIGRATION_ENDED);
+    plan->expect = kw_meta_state_version(state, KW_META_OPERATIONS, KW_MIGRATION_KEY);
+    bool ended = plan->expect == KW_EXPECT_ABSENT ||
+                 (kw_operations_read_migration(&last, state) && last.step == KW_MIGRATION_ENDED);
     kw_migration_op_deinit(&last);
-    plan->expect = exists ? item.version : KW_EXPECT_ABSENT;
     if (plan->map->node_count == 0) {
         why = "no cluster is attached";
     } else if (!call->api->options.settings->failover) {
@@ -323,19 +322,17 @@ enum change { CANCEL, PAUSE, RESUME };
 /* CANCEL, PAUSE and RESUME. Partially migrated slots are completed first. */
 static void handle_control(struct kw_api_call *call) {
     struct kw_migration_op op = {0};
-    struct kw_ptable_item item;
     const struct kw_meta_state *state = kw_api_state(call->api);
     if (!is_new_request(call)) return;
     bool runs = kw_arg_is(&call->args[0], KW_MIGRATION_KEY) && kw_operations_read_migration(&op, state) &&
                 op.step != KW_MIGRATION_ENDED;
     if (runs) {
-        kw_api_lookup(call->api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
         if (call->command->variant == CANCEL) {
             op.cancelled = true;
         } else {
             op.paused = call->command->variant == PAUSE;
         }
-        submit(call, &op, item.version);
+        submit(call, &op, kw_meta_state_version(state, KW_META_OPERATIONS, KW_MIGRATION_KEY));
     } else {
         kw_str_resp_error(call->out, "NOTFOUND no such operation is running, or it cannot be changed. See KEYWAY OPS");
     }

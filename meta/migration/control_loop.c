@@ -255,13 +255,9 @@ static bool formats_differ(const struct kw_migration *mig) {
 }
 
 /* A restore sends each key to the primary that owned its slot at the start. */
-static bool is_restoring(const struct kw_migration *mig) {
-    struct kw_ptable_item item;
-    return kw_meta_state_get(kw_migration_state(mig), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
-}
-
 static bool may_start_automatic(const struct kw_migration *mig) {
-    return !mig->failover && !is_restoring(mig) && !kw_families_delay_slots(kw_migration_state(mig), NULL);
+    bool is_restoring = kw_meta_state_version(kw_migration_state(mig), KW_META_FAMILIES, KW_RESTORE_KEY) != 0;
+    return !mig->failover && !is_restoring && !kw_families_delay_slots(kw_migration_state(mig), NULL);
 }
 
 static void start_automatic(struct kw_migration *mig, const struct kw_migration_op *op) {

@@ -181,17 +181,16 @@ static void log_change(const struct kw_migration_op *op, enum kw_migration_step 
 
 static void load_op(struct kw_migrator *migrator, bool is_leader) {
     const struct kw_meta_state *state = kw_raft_node_state(migrator->sources->options.raft_node);
-    struct kw_ptable_item item;
     enum kw_migration_step before = migrator->op.step;
-    bool exists = kw_meta_state_get(state, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
-    if (item.version == migrator->op_version) return;
+    uint64_t version = kw_meta_state_version(state, KW_META_OPERATIONS, KW_MIGRATION_KEY);
+    if (version == migrator->op_version) return;
     kw_migration_op_deinit(&migrator->op);
     bool known = kw_operations_read_migration(&migrator->op, state);
     if (!known) migrator->op.step = KW_MIGRATION_ENDED;
-    if (exists && !known)
+    if (version && !known)
         kw_log(KW_LOG_WARNING,
                "migration: Ignoring an operation that this version does not support. Upgrade this metadata node.");
-    migrator->op_version = item.version;
+    migrator->op_version = version;
     if (is_leader) log_change(&migrator->op, before);
     assign_transfers(migrator);
 }

@@ -14,7 +14,6 @@
 #include "cluster/proxies/lease.h"
 #include "meta/failover/failover.h"
 #include "meta/proxies/registry.h"
-#include "meta/proxies/relay.h"
 #include "meta/state/proxy_record.h"
 #include "raft/pages/bytes.h"
 

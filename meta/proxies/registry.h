@@ -20,4 +20,7 @@ bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack
 /* Returns the highest 'durable' level of any registered proxy or its key families. */
 unsigned kw_api_proxies_durable(const struct kw_api *api);
 
+/* Makes this connection the one that gets the questions of other proxies (relay.c). Copies the ID. */
+void kw_api_relay_attach(struct kw_api_session *session, struct kw_arg proxy_id);
+
 #endif

@@ -6,9 +6,9 @@
  * question at a time, which bounds its output and the backlog of a frozen one. The reply lists every addressed proxy
  * with its answer, or with null if that did not arrive within ANSWER_MS or was too large.
  */
-#include "meta/proxies/relay.h"
 #include "base/alloc.h"
 #include "base/base.h"
+#include "meta/proxies/registry.h"
 #include "meta/state/proxy_record.h"
 
 enum { ANSWER_MS = 2000, HELD_BYTES_MAX = KW_API_OUTPUT_MAX / 2 };

@@ -71,6 +71,18 @@ bool kw_meta_state_get(const struct kw_meta_state *state, enum kw_meta_table tab
     return kw_ptable_get(kw_meta_state_table(state, table), key, strlen(key), item);
 }
 
+struct kw_arg kw_meta_state_value(const struct kw_meta_state *state, enum kw_meta_table table, const char *key) {
+    struct kw_ptable_item item;
+    kw_meta_state_get(state, table, key, &item);
+    return (struct kw_arg){item.value, item.value_len};
+}
+
+uint64_t kw_meta_state_version(const struct kw_meta_state *state, enum kw_meta_table table, const char *key) {
+    struct kw_ptable_item item;
+    kw_meta_state_get(state, table, key, &item);
+    return item.version;
+}
+
 size_t kw_meta_state_bytes(const struct kw_meta_state *state) {
     size_t bytes = sizeof(*state) + kw_ptable_bytes(state->parts) + kw_requests_bytes(&state->requests);
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) bytes += kw_ptable_bytes(state->tables[i]);

@@ -57,6 +57,9 @@ const struct kw_ptable *kw_meta_state_table(const struct kw_meta_state *state, e
 /* Looks up the C string `key`. If it is absent, returns false and sets `item` to an empty value of version 0. */
 bool kw_meta_state_get(const struct kw_meta_state *state, enum kw_meta_table table, const char *key,
                        struct kw_ptable_item *item);
+/* These return only the value, which is empty if the key is absent, or only the version, which is then 0. */
+struct kw_arg kw_meta_state_value(const struct kw_meta_state *state, enum kw_meta_table table, const char *key);
+uint64_t kw_meta_state_version(const struct kw_meta_state *state, enum kw_meta_table table, const char *key);
 size_t kw_meta_state_bytes(const struct kw_meta_state *state);
 /* Returns true if no cluster was ever attached and no backup was restored. */
 bool kw_meta_state_is_new(const struct kw_meta_state *state);

@@ -12,7 +12,6 @@
 #include "meta/maintenance/maintenance.h"
 #include "meta/state/operations.h"
 #include "meta/status/failover_readiness.h"
-#include "meta/status/site.h"
 #include "meta/status/status.h"
 
 static uint64_t count_records(const struct kw_api *api, enum kw_meta_table table) {
@@ -96,12 +95,10 @@ static void write_exposure(const struct kw_api *api, struct kw_exposition *e) {
 }
 
 static void write_backup_age(const struct kw_api *api, struct kw_exposition *e) {
-    struct kw_ptable_item item;
     uint64_t taken_s, now_s = kw_clock_wall_us() / 1000000;
     kw_expose_family(e, "keyway_meta_backup_age_seconds", KW_GAUGE,
                      "Time since the last complete keyway-cli backup was taken. Absent until the first one.");
-    if (kw_api_lookup(api, KW_META_FAMILIES, KW_BACKUP_TIME_KEY, &item) &&
-        kw_arg_uint((struct kw_arg){item.value, item.value_len}, INT64_MAX, &taken_s))
+    if (kw_arg_uint(kw_meta_state_value(kw_api_state(api), KW_META_FAMILIES, KW_BACKUP_TIME_KEY), INT64_MAX, &taken_s))
         kw_expose_value(e, now_s > taken_s ? now_s - taken_s : 0);
 }
 
@@ -142,7 +139,7 @@ void kw_api_metrics(void *ctx, struct kw_exposition *e) {
         {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
         {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
         {"keyway_meta_redis_nodes_without_module", KW_GAUGE, count_nodes(api, kw_failover_lacks_module), "Running Redis nodes that have not loaded the Keyway module."},
-        {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_outgrown_shards(api), "Shards that store a learned key family and are filling up faster than the others."},
+        {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_outgrown_shards(api, NULL), "Shards that store a learned key family and are filling up faster than the others."},
         {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
         {"keyway_meta_warnings", KW_GAUGE, count_warnings(api), "Active warnings, as listed by keyway-cli status."},

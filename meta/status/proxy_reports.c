@@ -9,7 +9,7 @@
 #include "base/base.h"
 #include "base/resp/json.h"
 #include "meta/failover/vote_sender.h"
-#include "meta/status/site.h"
+#include "meta/status/status.h"
 
 enum {
     POLL_INTERVAL_MS = 400,

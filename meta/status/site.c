@@ -5,11 +5,10 @@
 #include "base/status/site.h"
 #include "base/base.h"
 #include "base/resp/json.h"
-#include "meta/api/connection.h"
+#include "meta/api/call.h"
 #include "meta/history/commands.h"
 #include "meta/locks/commands.h"
 #include "meta/proxies/registry.h"
-#include "meta/status/site.h"
 #include "meta/status/status.h"
 
 /* ---- KEYWAY OVERVIEW */

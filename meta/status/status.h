@@ -2,6 +2,7 @@
 #ifndef KW_META_STATUS_STATUS_H
 #define KW_META_STATUS_STATUS_H
 
+#include "base/metrics/exposition.h"
 #include "meta/api/call.h"
 #include "meta/maintenance/maintenance.h"
 
@@ -27,5 +28,19 @@ void kw_api_node_problems(const struct kw_api *api, enum kw_node_problem first, 
 /* ---- access.c */
 /* Appends a message for each feature that is disabled because a node denies a command. */
 void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list);
+
+/* ---- site.c */
+/* Opens `metrics-port` (base/status/site.h), which is closed with the API. Returns as kw_site_open does. */
+int kw_api_open_site(struct kw_api *api, char *why, size_t why_size);
+
+/* ---- metrics.c */
+/* `ctx` is the API. */
+void kw_api_metrics(void *ctx, struct kw_exposition *e);
+
+/* ---- proxy_reports.c */
+/* Requests new reports from the proxies. They arrive asynchronously. */
+void kw_api_reports_refresh(struct kw_api *api);
+/* Appends the stored reports as a JSON array. */
+void kw_api_reports_json(const struct kw_api *api, struct kw_str *json);
 
 #endif

@@ -230,8 +230,7 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
                            "when that shard recovers.",
                            text);
     }
-    struct kw_ptable_item item;
-    if (kw_api_lookup(api, KW_META_FAMILIES, KW_RESTORE_KEY, &item)) {
+    if (kw_meta_state_version(kw_api_state(api), KW_META_FAMILIES, KW_RESTORE_KEY)) {
         kw_api_list_printf(list, "A restore has not finished, so the data is incomplete. If `keyway-cli restore` is no "
                                  "longer running, run it again.");
     }

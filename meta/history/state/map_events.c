@@ -17,13 +17,11 @@ struct numbered_map {
 /* ---- shard IDs */
 
 static unsigned *assign_ids(const struct kw_meta_state *state, const struct kw_map *map, struct kw_str *updated) {
-    struct kw_ptable_item registry;
     struct kw_shard_node *nodes = kw_calloc(map->node_count + 1, sizeof(*nodes));
     for (unsigned i = 0; i < map->node_count; i++)
         nodes[i] = (struct kw_shard_node){map->nodes[i].id, map->nodes[i].primary_index};
-    kw_meta_state_get(state, KW_META_CLUSTER, KW_SHARD_REGISTRY_KEY, &registry);
     unsigned *ids = kw_shard_ids_assign(&(struct kw_shard_layout){nodes, map->node_count, map->owner},
-                                        (struct kw_arg){registry.value, registry.value_len}, updated);
+                                        kw_meta_state_value(state, KW_META_CLUSTER, KW_SHARD_REGISTRY_KEY), updated);
     kw_free(nodes);
     return ids;
 }

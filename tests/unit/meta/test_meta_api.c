@@ -15,7 +15,6 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "meta/api/call.h"
-#include "meta/api/connection.h"
 #include "meta/locks/commands.h"
 #include "meta/server.h"
 #include "meta/settings/settings.h"

@@ -59,8 +59,6 @@ struct kw_emulation_value {
     struct kw_arg owner;   /* the user who is charged for it, or empty; ignored by kw_emulation_put */
 };
 
-/* Returns the value of `lock-prefix` (borrowed). */
-struct kw_arg kw_emulation_prefixes(const struct kw_emulation_run *run);
 /* Returns false and sets the type to NONE if the key does not exist. */
 bool kw_emulation_get(struct kw_emulation_run *run, const struct kw_arg *name, struct kw_emulation_value *value);
 void kw_emulation_put(struct kw_emulation_run *run, const struct kw_arg *name, const struct kw_emulation_value *value);

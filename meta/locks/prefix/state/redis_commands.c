@@ -280,7 +280,7 @@ static bool arity_matches(int arity, unsigned count) {
 }
 
 static void reject_unsupported(struct kw_emulation_run *run, const struct kw_arg *arg) {
-    struct kw_arg prefixes = kw_emulation_prefixes(run);
+    struct kw_arg prefixes = kw_meta_state_value(run->state, KW_META_CONFIG, KW_EMULATION_PREFIX_SETTING);
     char name[32];
     lower(name, sizeof(name), arg);
     kw_emulation_reject(

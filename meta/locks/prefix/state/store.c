@@ -54,15 +54,8 @@ static int print_len(const struct kw_arg *name) {
     return name->len < 64 ? (int)name->len : 64;
 }
 
-struct kw_arg kw_emulation_prefixes(const struct kw_emulation_run *run) {
-    static const char setting[] = KW_EMULATION_PREFIX_SETTING;
-    struct kw_ptable_item item;
-    bool set = kw_ptable_get(run->state->tables[KW_META_CONFIG], setting, sizeof(setting) - 1, &item);
-    return (struct kw_arg){set ? item.value : "", set ? item.value_len : 0};
-}
-
 static bool check_prefix(struct kw_emulation_run *run, const struct kw_arg *name) {
-    struct kw_arg prefixes = kw_emulation_prefixes(run);
+    struct kw_arg prefixes = kw_meta_state_value(run->state, KW_META_CONFIG, KW_EMULATION_PREFIX_SETTING);
     bool fits = name->len <= KW_EMULATION_NAME_MAX;
     if (fits && !kw_emulation_charge(run, READ_WORK + name->len * (8 + prefixes.len / 2))) return false;
     if (fits && kw_emulation_name_matches(&prefixes, name)) return true;
