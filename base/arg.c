@@ -1,6 +1,7 @@
 /* Compares, parses and copies command arguments, and uses lists of them as records. */
 #include "base/arg.h"
 
+#include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -74,7 +75,11 @@ int kw_hex_digit(char c) {
     return c >= 'A' && c <= 'F' ? c - 'A' + 10 : -1;
 }
 
-size_t kw_unescape(const char *at, size_t len, char *out) {
+/*
+ * Decodes the escape sequence that follows a backslash inside double quotes, as Redis's sdssplitargs does. `len` is the
+ * number of bytes at `at`, at least 1. Returns how many of them it has consumed.
+ */
+static size_t unescape(const char *at, size_t len, char *out) {
     static const char letters[] = "nrtba", controls[] = "\n\r\t\b\a";
     if (len >= 3 && at[0] == 'x' && kw_hex_digit(at[1]) >= 0 && kw_hex_digit(at[2]) >= 0) {
         *out = (char)(kw_hex_digit(at[1]) * 16 + kw_hex_digit(at[2]));
@@ -83,6 +88,32 @@ size_t kw_unescape(const char *at, size_t len, char *out) {
     const char *letter = memchr(letters, at[0], sizeof(letters) - 1);
     *out = *(letter ? &controls[letter - letters] : at);
     return 1;
+}
+
+static bool is_end(const char *at, const char *end, unsigned flags) {
+    return at == end || (*at == '\0' && flags & KW_UNQUOTE_NUL_ENDS);
+}
+
+bool kw_unquote(const char **at, const char *end, unsigned flags, char **out) {
+    char quote = 0;
+    while (!is_end(*at, end, flags)) {
+        char c = *(*at)++;
+        if (quote == '"' && c == '\\' && *at < end) {
+            *at += unescape(*at, (size_t)(end - *at), (*out)++);
+        } else if (quote == '\'' && c == '\\' && *at < end && **at == '\'') {
+            *(*out)++ = *(*at)++;
+        } else if (quote && c == quote) {
+            if (!(flags & KW_UNQUOTE_ADJACENT)) return is_end(*at, end, flags) || isspace((unsigned char)**at);
+            quote = 0;
+        } else if (!quote && (c == ' ' || c == '\t' || c == '\n' || c == '\r')) {
+            break;
+        } else if (!quote && (c == '"' || c == '\'')) {
+            quote = c;
+        } else {
+            *(*out)++ = c;
+        }
+    }
+    return quote == 0;
 }
 
 void kw_args_add(struct kw_args *args, const struct kw_arg *argv, size_t count) {

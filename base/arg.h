@@ -62,11 +62,17 @@ struct kw_arg kw_arg_cut(struct kw_arg *rest, char separator);
 /* Returns the value of a hexadecimal digit in either case, or -1. */
 int kw_hex_digit(char c);
 
+enum {
+    KW_UNQUOTE_ADJACENT = 1, /* the argument continues after a closing quote */
+    KW_UNQUOTE_NUL_ENDS = 2, /* an unescaped NUL ends the input */
+};
+
 /*
- * Decodes the escape sequence that follows a backslash inside double quotes, as Redis's sdssplitargs does. `len` is the
- * number of bytes at `at`, at least 1. Returns how many of them it has consumed.
+ * Copies the argument at `*at` to `*out` without its quotes and escapes, as Redis's sdssplitargs does, and advances
+ * both. It writes no more than it reads. Returns false if a quote is unclosed, or not followed by whitespace or the
+ * end.
  */
-size_t kw_unescape(const char *at, size_t len, char *out);
+bool kw_unquote(const char **at, const char *end, unsigned flags, char **out);
 
 /* A growable argument list that owns NUL-terminated copies of its arguments. Zero-initialize it. */
 struct kw_args {

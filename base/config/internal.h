@@ -82,7 +82,6 @@ void kw_config_tokens_deinit(struct kw_config_tokens *tokens);
 bool kw_config_is_text(const struct kw_config_row *row);
 bool kw_config_is_secret(const struct kw_config_row *row);
 void kw_config_range(const struct kw_config_row *row, long long *min, long long *max);
-bool kw_config_parse_int(const char *text, size_t len, int base, long long *value);
 int kw_config_name_index(const char *const *names, const char *text, size_t len); /* -1 if not found */
 void kw_config_names_join(const char *const *names, const char *separator, char *buf, size_t size);
 /* Prints a size as CONFIG REWRITE does: "1gb" where that is exact. */

@@ -81,45 +81,6 @@ void kw_config_text_token(struct kw_config_text *text, const char *token, size_t
     kw_config_text_append(text, "\"", 1);
 }
 
-static bool is_space(char c) {
-    return isspace((unsigned char)c) != 0;
-}
-
-static bool ends_token(char c) {
-    return c == ' ' || c == '\t' || c == '\n' || c == '\r';
-}
-
-/* Unquotes one token from *at into *out. Returns false if a quote is unclosed or not followed by a space. */
-static bool read_token(const char **at, const char *end, char **out) {
-    const char *p = *at;
-    char *o = *out;
-    char quote = 0;
-    for (; p < end; p++) {
-        if (!quote) {
-            if (ends_token(*p)) break;
-            if (*p == '"' || *p == '\'') {
-                quote = *p;
-            } else {
-                *o++ = *p;
-            }
-        } else if (*p == quote) {
-            if (p + 1 < end && !is_space(p[1])) return false;
-            quote = 0;
-            p++;
-            break;
-        } else if (*p == '\\' && quote == '"' && p + 1 < end) {
-            p += kw_unescape(p + 1, (size_t)(end - p - 1), o++);
-        } else if (*p == '\\' && quote == '\'' && p + 1 < end && p[1] == '\'') {
-            *o++ = *++p;
-        } else {
-            *o++ = *p;
-        }
-    }
-    *at = p;
-    *out = o;
-    return quote == 0;
-}
-
 int kw_config_tokens_split(struct kw_config_tokens *tokens, const char *text, size_t len) {
     /* Tokens have separators, so there are at most len / 2 + 1, and len + 1 bytes also hold their NULs. */
     size_t array = (len / 2 + 1) * sizeof(struct kw_arg);
@@ -130,10 +91,10 @@ int kw_config_tokens_split(struct kw_config_tokens *tokens, const char *text, si
     const char *at = text, *end = text + len;
     char *out = (char *)token + array;
     for (;;) {
-        while (at < end && is_space(*at)) at++;
+        while (at < end && isspace((unsigned char)*at)) at++;
         if (at == end) return 0;
         char *start = out;
-        if (!read_token(&at, end, &out)) {
+        if (!kw_unquote(&at, end, 0, &out)) {
             kw_config_tokens_deinit(tokens);
             return KW_EINVALID;
         }

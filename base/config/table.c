@@ -141,7 +141,7 @@ static int append_field(const struct kw_config_row *row, char letter, const stru
         break;
     case 'd':
     case 'i':
-        ok = (kw_config_parse_int(field->data, field->len, 10, &value) && value >= 0) ||
+        ok = (kw_arg_int(field, &value) && value >= 0) ||
              (letter == 'd' && kw_duration_parse(field->data, field->len, KW_SECOND, &value) == 0);
         if (!ok) snprintf(why, why_size, "'%.40s' must be a non-negative integer", field->data);
         break;

@@ -2,8 +2,10 @@
  * Parses, stores and formats a single value. A struct kw_config_value owns its text; after a swap into the settings, it
  * owns the previous text. Error messages match Redis's, because clients may depend on them.
  */
+#include <errno.h>
 #include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 
@@ -29,20 +31,13 @@ void kw_config_range(const struct kw_config_row *row, long long *min, long long 
 
 /* ---- numbers and names ---- */
 
-bool kw_config_parse_int(const char *text, size_t len, int base, long long *value) {
-    size_t i = 0;
-    bool negative = len > 1 && text[0] == '-';
-    if (negative) i++;
-    if (i == len || (base == 10 && text[i] == '0' && len > 1)) return false; /* reject 007, as Redis does */
-    long long sum = 0;
-    for (; i < len; i++) {
-        int digit = text[i] - '0';
-        if (digit < 0 || digit >= base) return false;
-        if (__builtin_mul_overflow(sum, base, &sum)) return false;
-        if (__builtin_add_overflow(sum, negative ? -digit : digit, &sum)) return false;
-    }
-    *value = sum;
-    return true;
+/* `token` must be NUL-terminated. Like Redis, this rejects 007 unless the directive is octal. */
+static bool parse_int(const struct kw_config_row *row, const struct kw_arg *token, long long *value) {
+    if (!(row->flags & KW_CONFIG_OCTAL)) return kw_arg_int(token, value);
+    const char *digits = token->data + (token->data[0] == '-');
+    errno = 0;
+    *value = strtoll(token->data, NULL, 8);
+    return errno == 0 && digits[0] && !digits[strspn(digits, "01234567")];
 }
 
 static const struct {
@@ -166,7 +161,7 @@ static int parse_number(const struct kw_config_row *row, const struct kw_arg *to
         if (!kw_config_parse_bytes(token->data, token->len, number))
             return kw_error_explain(KW_EINVALID, why, why_size,
                                     "argument must be a memory value (such as 100, 64kb, 1gb)");
-    } else if (kw_duration_unit(row->unit) && !kw_config_parse_int(token->data, token->len, base, number)) {
+    } else if (kw_duration_unit(row->unit) && !parse_int(row, token, number)) {
         int rc = kw_duration_parse(token->data, token->len, kw_duration_unit(row->unit), number);
         if (rc == KW_ERANGE)
             return kw_error_explain(KW_EINVALID, why, why_size, "argument must be a whole number of %s", row->unit);
@@ -175,7 +170,7 @@ static int parse_number(const struct kw_config_row *row, const struct kw_arg *to
                 KW_EINVALID, why, why_size,
                 "argument couldn't be parsed into an integer (%lld to %lld) of %s, or a duration such as 5s", min, max,
                 row->unit);
-    } else if (!kw_config_parse_int(token->data, token->len, base, number)) {
+    } else if (!parse_int(row, token, number)) {
         return kw_error_explain(KW_EINVALID, why, why_size,
                                 base == 8 ? "argument couldn't be parsed as an octal number (%llo to %llo)"
                                           : "argument couldn't be parsed into an integer (%lld to %lld)",

@@ -35,7 +35,6 @@ KW_INLINE void kw_request_parse_reset(struct kw_request_parse *p) {
     if (KW_UNLIKELY(p->unquoted != NULL)) {
         kw_free(p->unquoted);
         p->unquoted = NULL;
-        p->unquoted_len = 0;
     }
     if (KW_UNLIKELY(p->args_cap > ARGS_KEPT)) {
         kw_free(p->args);
@@ -70,17 +69,6 @@ static bool is_bad_line_end(const struct kw_request_limits *limits, const char *
 }
 
 static const char invalid_crlf[] = "invalid CRLF in request";
-
-/* Parses an integer like Redis's string2ll: only '-' as a sign, and no leading zeros or spaces. */
-static bool parse_number(const char *text, size_t len, long long *out) {
-    bool negative = len > 0 && text[0] == '-';
-    struct kw_arg digits = {text + negative, len - negative};
-    uint64_t value;
-    if (!kw_arg_uint(digits, (uint64_t)LLONG_MAX + negative, &value) || (digits.data[0] == '0' && len > 1))
-        return false;
-    *out = (long long)(negative ? 0 - value : value);
-    return true;
-}
 
 static KW_NOINLINE bool args_grow(struct kw_request_parse *p, uint32_t count) {
     uint32_t cap = p->args_cap ? p->args_cap : ARGS_INITIAL;
@@ -122,7 +110,8 @@ static enum kw_request_result step_len(struct kw_request_parse *p, const struct 
     if (cr == SIZE_MAX) return len > LINE_LIMIT ? fail(p, "too big mbulk count string") : KW_REQUEST_MORE;
     if (is_bad_line_end(limits, buf + cr)) return fail(p, invalid_crlf);
     long long count;
-    if (!parse_number(buf + 1, cr - 1, &count) || count > INT_MAX) return fail(p, "invalid multibulk length");
+    if (!kw_arg_int(&(struct kw_arg){buf + 1, cr - 1}, &count) || count > INT_MAX)
+        return fail(p, "invalid multibulk length");
     if (count > limits->max_multibulk) return fail(p, "unauthenticated multibulk length");
     p->pos = cr + 2;
     if (count <= 0) {
@@ -147,8 +136,9 @@ static enum kw_request_result step_header(struct kw_request_parse *p, const stru
         return KW_REQUEST_ERROR;
     }
     if (is_bad_line_end(limits, buf + cr)) return fail(p, invalid_crlf);
+    struct kw_arg digits = {buf + p->pos + 1, cr - p->pos - 1};
     long long bulk;
-    if (!parse_number(buf + p->pos + 1, cr - p->pos - 1, &bulk) || bulk < 0 || bulk > limits->max_bulk_len) {
+    if (!kw_arg_int(&digits, &bulk) || bulk < 0 || bulk > limits->max_bulk_len) {
         return fail(p, "invalid bulk length");
     }
     if (bulk > limits->max_bulk_unauth) return fail(p, "unauthenticated bulk length");
@@ -189,49 +179,18 @@ static enum kw_request_result step_big(struct kw_request_parse *p, const struct 
     return KW_REQUEST_COMPLETE;
 }
 
-/* Unquotes the inline argument at line[*i] into p->unquoted, like sdssplitargs. Returns false on unbalanced quotes. */
-static bool parse_inline_arg(struct kw_request_parse *p, const char *line, size_t len, size_t *i,
-                             bool adjacent_quotes) {
-    char quote = 0;
-    for (;; (*i)++) {
-        if (*i >= len || line[*i] == '\0') return quote == 0;
-        char c = line[*i];
-        if (quote == '"' && c == '\\' && *i + 1 < len) {
-            *i += kw_unescape(line + *i + 1, len - *i - 1, &p->unquoted[p->unquoted_len++]);
-        } else if (quote == '\'' && c == '\\' && *i + 1 < len && line[*i + 1] == '\'') {
-            (*i)++;
-            p->unquoted[p->unquoted_len++] = '\'';
-        } else if (quote && c == quote && adjacent_quotes) {
-            quote = 0;
-        } else if (quote && c == quote) {
-            /* A closing quote must be followed by whitespace or the end of the line. */
-            (*i)++;
-            return *i >= len || line[*i] == '\0' || isspace((unsigned char)line[*i]);
-        } else if (quote) {
-            p->unquoted[p->unquoted_len++] = c;
-        } else if (c == ' ' || c == '\n' || c == '\r' || c == '\t') {
-            return true;
-        } else if (c == '"' || c == '\'') {
-            quote = c;
-        } else {
-            p->unquoted[p->unquoted_len++] = c;
-        }
-    }
-}
-
 static enum kw_request_result split_inline(struct kw_request_parse *p, const char *line, size_t len,
                                            bool adjacent_quotes) {
     kw_free(p->unquoted);
-    p->unquoted = kw_malloc_try(len + 1);
-    if (!p->unquoted) return KW_REQUEST_NOMEM;
-    p->unquoted_len = 0;
-    size_t i = 0;
-    for (;;) {
-        while (i < len && line[i] != '\0' && isspace((unsigned char)line[i])) i++;
-        if (i >= len || line[i] == '\0') break;
-        size_t start = p->unquoted_len;
-        if (!parse_inline_arg(p, line, len, &i, adjacent_quotes)) return fail(p, "unbalanced quotes in request");
-        if (!args_push(p, start, p->unquoted_len - start, false)) return KW_REQUEST_NOMEM;
+    char *out = p->unquoted = kw_malloc_try(len + 1);
+    if (!out) return KW_REQUEST_NOMEM;
+    unsigned flags = KW_UNQUOTE_NUL_ENDS | (adjacent_quotes ? KW_UNQUOTE_ADJACENT : 0);
+    for (const char *at = line, *end = line + len;;) {
+        while (at < end && isspace((unsigned char)*at)) at++;
+        if (at == end || *at == '\0') break;
+        char *start = out;
+        if (!kw_unquote(&at, end, flags, &out)) return fail(p, "unbalanced quotes in request");
+        if (!args_push(p, (size_t)(start - p->unquoted), (size_t)(out - start), false)) return KW_REQUEST_NOMEM;
     }
     p->argc = p->argc_seen;
     return p->argc == 0 ? KW_REQUEST_EMPTY : KW_REQUEST_COMPLETE;

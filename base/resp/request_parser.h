@@ -54,7 +54,6 @@ struct kw_request_parse {
     size_t frame_len; /* valid after KW_REQUEST_COMPLETE and KW_REQUEST_EMPTY */
     long long bulk_len;
     char *unquoted; /* owned; the arguments of an inline command */
-    size_t unquoted_len;
     char error[64];
 };
 
