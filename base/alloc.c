@@ -27,7 +27,8 @@ void kw_alloc_fail_nth(long nth) {
     fail_nth = nth;
 }
 
-KW_NORETURN static void out_of_memory(size_t size) {
+static void *or_abort(void *ptr, size_t size) {
+    if (KW_LIKELY(ptr)) return ptr;
     fprintf(stderr, "keyway: Out of memory allocating %zu bytes. Exiting.\n", size);
     abort();
 }
@@ -45,21 +46,15 @@ void *kw_realloc_try(void *ptr, size_t size) {
 }
 
 void *kw_malloc(size_t size) {
-    void *ptr = malloc(size ? size : 1);
-    if (KW_UNLIKELY(!ptr)) out_of_memory(size);
-    return ptr;
+    return or_abort(malloc(size ? size : 1), size);
 }
 
 void *kw_calloc(size_t count, size_t size) {
-    void *ptr = calloc(count ? count : 1, size ? size : 1);
-    if (KW_UNLIKELY(!ptr)) out_of_memory(size);
-    return ptr;
+    return or_abort(calloc(count ? count : 1, size ? size : 1), size);
 }
 
 void *kw_realloc(void *ptr, size_t size) {
-    void *grown = realloc(ptr, size ? size : 1);
-    if (KW_UNLIKELY(!grown)) out_of_memory(size);
-    return grown;
+    return or_abort(realloc(ptr, size ? size : 1), size);
 }
 
 char *kw_strndup(const char *text, size_t len) {

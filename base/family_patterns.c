@@ -8,11 +8,10 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/hash.h"
 
 enum { HEAD_MAX = 63 };                                       /* longer heads are indexed by this many bytes */
 enum { BRACES = 2, LEARNED_HEADER = 2 + KW_LEARNED_TAG_LEN }; /* bytes */
-
-static const uint32_t HASH_START = 2166136261U;
 
 /* ---- Matching one pattern */
 
@@ -128,10 +127,6 @@ struct kw_arg kw_pattern_add_tag(const struct kw_pattern *pattern, struct kw_arg
 
 /* ---- The index */
 
-static uint32_t hash_byte(uint32_t hash, char byte) {
-    return (hash ^ (unsigned char)byte) * 16777619U;
-}
-
 static void add_prefix(struct kw_patterns *patterns, uint32_t hash) {
     patterns->prefixes[hash / 8 % sizeof(patterns->prefixes)] |= (uint8_t)(1U << hash % 8);
 }
@@ -202,9 +197,9 @@ static size_t write_head(const struct kw_pattern *pattern, bool stored, char hea
 static void add_head(struct kw_patterns *patterns, size_t index, bool stored) {
     char head[HEAD_MAX];
     size_t length = write_head(&patterns->list[index], stored, head);
-    uint32_t hash = HASH_START;
+    uint32_t hash = KW_FNV1A_INIT;
     for (size_t i = 0; i < length; i++) {
-        hash = hash_byte(hash, head[i]);
+        hash = kw_fnv1a_step(hash, (unsigned char)head[i]);
         add_prefix(patterns, hash);
     }
     if (patterns->shortest_head >= sizeof(uint32_t)) add_prefix(patterns, hash_ends(head, patterns->shortest_head));
@@ -244,7 +239,7 @@ static inline const struct kw_pattern *find_first(struct search *search,
                                                   bool (*test)(struct search *, const struct kw_pattern *)) {
     const struct kw_patterns *patterns = search->patterns;
     const struct kw_pattern *first = NULL;
-    uint32_t hash = HASH_START;
+    uint32_t hash = KW_FNV1A_INIT;
     if (!search->name.data || !may_have_head(patterns, search->name)) return NULL;
     for (uint64_t length = 0, lengths = patterns->head_lengths;; lengths >>= 1) {
         size_t cell = hash & patterns->cell_mask;
@@ -253,7 +248,7 @@ static inline const struct kw_pattern *find_first(struct search *search,
             if ((!first || pattern < first) && test(search, pattern)) first = pattern;
         }
         if (lengths <= 1 || length == search->name.len) return first;
-        hash = hash_byte(hash, search->name.data[length++]);
+        hash = kw_fnv1a_step(hash, (unsigned char)search->name.data[length++]);
         if (!has_prefix(patterns, hash)) return first;
     }
 }

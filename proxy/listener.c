@@ -146,7 +146,7 @@ int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_
 const char *kw_listener_port_at(const struct kw_listener *listener, const char *host, unsigned port) {
     for (unsigned i = 0; i < listener->count; i++) {
         if (listener->kinds[i] == KW_PORT_UNIX) continue;
-        if (kw_bind_listens_on(&listener->fds[i], 1, host, port)) return directives[listener->kinds[i]];
+        if (kw_bind_listens_on(listener->fds[i], host, port)) return directives[listener->kinds[i]];
     }
     return NULL;
 }

@@ -26,15 +26,13 @@
 struct source {
     const struct source *from; /* borrowed; NULL for the main file */
     const char *name;          /* borrowed; for errors */
-    const char *path;          /* borrowed; anchors relative includes; NULL uses the working directory */
+    const char *path;          /* borrowed; anchors relative includes; NULL rejects them */
     struct stat id;
     unsigned depth;
-    bool may_include;
     unsigned *files; /* borrowed; counts all files read so far */
 };
 
-static int load_path(struct kw_config *cfg, const char *path, const struct source *from, unsigned *files,
-                     struct kw_config_error *err);
+static int load_path(struct kw_config *cfg, const char *path, const struct source *from, struct kw_config_error *err);
 
 /* ---- one directive ---- */
 
@@ -102,16 +100,16 @@ static int include_one(struct kw_config *cfg, const struct source *source, const
     if (stat(path, &id) != 0)
         return kw_config_fail(err, KW_EIO, "%s: cannot include '%.100s': %s", where, path, strerror(errno));
     for (const struct source *s = source; s; s = s->from) {
-        if (!s->path || s->id.st_dev != id.st_dev || s->id.st_ino != id.st_ino) continue;
+        if (s->id.st_dev != id.st_dev || s->id.st_ino != id.st_ino) continue;
         return kw_config_fail(err, KW_EINVALID, "%s: cannot include '%.100s': the file includes itself", where, path);
     }
-    return load_path(cfg, path, source, source->files, err);
+    return load_path(cfg, path, source, err);
 }
 
 /* Resolves an include path against the including file. The caller frees the result. Returns NULL if out of memory. */
 static char *resolve(const struct source *source, const char *path) {
     struct kw_config_text full = {0};
-    const char *slash = source->path && path[0] != '/' ? strrchr(source->path, '/') : NULL;
+    const char *slash = path[0] != '/' ? strrchr(source->path, '/') : NULL;
     if (slash) kw_config_text_append(&full, source->path, (size_t)(slash - source->path) + 1);
     kw_config_text_puts(&full, path);
     return kw_config_text_take(&full);
@@ -134,7 +132,7 @@ static int include_matches(struct kw_config *cfg, const struct source *source, c
 
 static int include(struct kw_config *cfg, const struct source *source, const char *where, const struct kw_arg *tokens,
                    size_t count, struct kw_config_error *err) {
-    if (!source->may_include) return kw_config_fail(err, KW_EINVALID, "%s: 'include' is not allowed here", where);
+    if (!source->path) return kw_config_fail(err, KW_EINVALID, "%s: 'include' is not allowed here", where);
     if (count != 2 || tokens[1].len == 0 || memchr(tokens[1].data, '\0', tokens[1].len)) {
         return kw_config_fail(err, KW_EINVALID, "%s: 'include' requires exactly one path", where);
     }
@@ -210,9 +208,9 @@ int kw_config_read_fd(int fd, const char *name, char **data, size_t *len, struct
     return *data ? 0 : kw_config_fail_nomem(err);
 }
 
-static int load_path(struct kw_config *cfg, const char *path, const struct source *from, unsigned *files,
-                     struct kw_config_error *err) {
-    struct source source = {.from = from, .name = path, .path = path, .may_include = true, .files = files};
+static int load_path(struct kw_config *cfg, const char *path, const struct source *from, struct kw_config_error *err) {
+    unsigned files = 0;
+    struct source source = {.from = from, .name = path, .path = path, .files = from ? from->files : &files};
     source.depth = from ? from->depth + 1 : 0;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &source.id) != 0) {
@@ -220,7 +218,7 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
         if (fd >= 0) close(fd);
         return KW_EIO;
     }
-    (*files)++;
+    (*source.files)++;
     char *data;
     size_t len;
     int rc = kw_config_read_fd(fd, path, &data, &len, err);
@@ -235,8 +233,7 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
 /* ---- public functions ---- */
 
 int kw_config_load_file(struct kw_config *cfg, const char *path, struct kw_config_error *err) {
-    unsigned files = 0;
-    int rc = load_path(cfg, path, NULL, &files, err);
+    int rc = load_path(cfg, path, NULL, err);
     if (rc) return rc;
     char *absolute = realpath(path, NULL);
     /* An anonymous pipe, such as /dev/stdin or a shell's <(...), has no other name to resolve to. */
@@ -251,14 +248,12 @@ int kw_config_load_file(struct kw_config *cfg, const char *path, struct kw_confi
 int kw_config_load_text_at(struct kw_config *cfg, const char *source_name, const char *path, const char *text,
                            size_t len, struct kw_config_error *err) {
     unsigned files = 1;
-    struct source source = {.name = source_name, .path = path, .may_include = true, .files = &files};
+    struct source source = {.name = source_name, .path = path, .files = &files};
     if (path && stat(path, &source.id) != 0) source.id = (struct stat){0}; /* a missing file cannot be included */
     return load_lines(cfg, &source, text, len, err);
 }
 
 int kw_config_load_text(struct kw_config *cfg, const char *source_name, const char *text, size_t len,
                         struct kw_config_error *err) {
-    unsigned files = 1;
-    struct source source = {.name = source_name, .files = &files};
-    return load_lines(cfg, &source, text, len, err);
+    return kw_config_load_text_at(cfg, source_name, NULL, text, len, err);
 }

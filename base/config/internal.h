@@ -130,7 +130,7 @@ void kw_config_print_paragraph(const char *text, int indent, size_t columns, FIL
 /* Parses and stores one directive. `where` and `option_prefix` ("" or "--") appear in error messages. */
 int kw_config_load_directive(struct kw_config *cfg, const char *where, const char *option_prefix,
                              const struct kw_arg *tokens, size_t count, struct kw_config_error *err);
-/* Like kw_config_load_text, but allows `include`, relative to `path` (or to the working directory if NULL). */
+/* Like kw_config_load_text, but allows `include`, relative to `path`, unless that is NULL. */
 int kw_config_load_text_at(struct kw_config *cfg, const char *source, const char *path, const char *text, size_t len,
                            struct kw_config_error *err);
 

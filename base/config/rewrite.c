@@ -43,8 +43,7 @@ static int scratch_load(struct kw_config_scratch *scratch, struct rewrite *rw, s
     if (rw->out.failed || kw_config_scratch_init(scratch, rw->cfg)) return kw_config_fail_nomem(err);
     struct kw_config_error why = {""};
     const char *text = rw->out.data ? rw->out.data : "";
-    int rc = rw->path ? kw_config_load_text_at(scratch->cfg, rw->path, rw->path, text, rw->out.len, &why)
-                      : kw_config_load_text(scratch->cfg, "rewritten", text, rw->out.len, &why);
+    int rc = kw_config_load_text_at(scratch->cfg, rw->path ? rw->path : "rewritten", rw->path, text, rw->out.len, &why);
     if (rc == 0) return 0;
     kw_config_scratch_deinit(scratch);
     return kw_config_fail(err, rc, "cannot rewrite the configuration file: %s", why.text);

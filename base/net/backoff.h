@@ -17,13 +17,9 @@ static inline unsigned kw_backoff_jitter(unsigned ms, uint64_t random) {
     return ms - (unsigned)(random % (ms / 2 + 1));
 }
 
-static inline unsigned kw_backoff_ms(const struct kw_backoff *backoff) {
-    return backoff->ms ? backoff->ms : backoff->min_ms;
-}
-
 /* Returns the delay before the next attempt in milliseconds, and doubles the following one. */
 static inline unsigned kw_backoff_next(struct kw_backoff *backoff, uint64_t random) {
-    unsigned ms = kw_backoff_ms(backoff);
+    unsigned ms = backoff->ms ? backoff->ms : backoff->min_ms;
     backoff->ms = ms < backoff->max_ms / 2 ? ms * 2 : backoff->max_ms;
     return kw_backoff_jitter(ms, random);
 }

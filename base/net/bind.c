@@ -5,6 +5,7 @@
 #include <netdb.h>
 #include <netinet/in.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -162,22 +163,15 @@ static bool reaches(const struct endpoint *bound, int family, const struct addri
     return false;
 }
 
-bool kw_bind_listens_on(const int *fds, unsigned count, const char *host, unsigned port) {
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *found = NULL;
-    char wanted[16];
-    bool listening = false;
-    snprintf(wanted, sizeof(wanted), "%u", port);
-    for (unsigned i = 0; i < count && !listening; i++) {
-        struct sockaddr_storage addr = {0};
-        struct endpoint bound;
-        socklen_t len = sizeof(addr);
-        if (getsockname(fds[i], (struct sockaddr *)&addr, &len) != 0 ||
-            !endpoint_init(&bound, (const struct sockaddr *)&addr, len) || strcmp(bound.port, wanted) != 0) {
-            continue;
-        }
-        if (!found && getaddrinfo(host, NULL, &hints, &found) != 0) return false;
-        listening = reaches(&bound, addr.ss_family, found);
-    }
-    if (found) freeaddrinfo(found);
+bool kw_bind_listens_on(int fd, const char *host, unsigned port) {
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *found;
+    struct sockaddr_storage addr = {0};
+    struct endpoint bound;
+    socklen_t len = sizeof(addr);
+    if (getsockname(fd, (struct sockaddr *)&addr, &len) != 0 || !endpoint_init(&bound, (struct sockaddr *)&addr, len))
+        return false;
+    if (strtoul(bound.port, NULL, 10) != port || getaddrinfo(host, NULL, &hints, &found) != 0) return false;
+    bool listening = reaches(&bound, addr.ss_family, found);
+    freeaddrinfo(found);
     return listening;
 }

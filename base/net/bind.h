@@ -31,9 +31,9 @@ bool kw_bind_is_wildcard(const char *host, size_t len);
 int kw_bind_open(int fds[KW_BIND_MAX], const char *bind, unsigned port, int backlog, char *why, size_t why_size);
 
 /*
- * Returns true if a connection to host:port would reach one of these listening sockets. Blocks on name resolution, but
- * only if one of the sockets uses that port.
+ * Returns true if a connection to host:port would reach this listening socket. Blocks on name resolution, but
+ * only if the socket uses that port.
  */
-bool kw_bind_listens_on(const int *fds, unsigned count, const char *host, unsigned port);
+bool kw_bind_listens_on(int fd, const char *host, unsigned port);
 
 #endif

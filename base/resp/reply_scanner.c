@@ -14,10 +14,6 @@ enum { STATE_TYPE, STATE_NUMBER, STATE_NUMBER_LF, STATE_LINE, STATE_SKIP, STATE_
 static const uint64_t PENDING_MAX = 1ULL << 40;
 static const int64_t NUMBER_MAX = 1LL << 32;
 
-bool kw_reply_scan_idle(const struct kw_reply_scan *scan) {
-    return (scan->state == STATE_TYPE || scan->state == STATE_UNWRAP) && scan->pending == 0;
-}
-
 void kw_reply_scan_unwrap(struct kw_reply_scan *scan) {
     scan->state = STATE_UNWRAP;
 }

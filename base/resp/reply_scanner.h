@@ -33,7 +33,4 @@ enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, 
 /* If the next reply is an array, treats its header and each element as separate replies. Call it while idle. */
 void kw_reply_scan_unwrap(struct kw_reply_scan *scan);
 
-/* Returns true if the scanner is between two replies. */
-bool kw_reply_scan_idle(const struct kw_reply_scan *scan);
-
 #endif

@@ -51,10 +51,6 @@ KW_INLINE void kw_request_parse_reset(struct kw_request_parse *p) {
     p->frame_len = 0;
 }
 
-bool kw_request_parse_started(const struct kw_request_parse *p) {
-    return p->state != STATE_START;
-}
-
 static enum kw_request_result fail(struct kw_request_parse *p, const char *text) {
     snprintf(p->error, sizeof(p->error), "%s", text);
     return KW_REQUEST_ERROR;

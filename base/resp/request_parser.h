@@ -79,7 +79,4 @@ bool kw_request_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_
  */
 size_t kw_request_next_argv(struct kw_arg *rest, struct kw_arg **argv);
 
-/* Returns true if a request is partially parsed. */
-bool kw_request_parse_started(const struct kw_request_parse *p);
-
 #endif

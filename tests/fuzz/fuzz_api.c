@@ -290,7 +290,7 @@ static void assert_valid_resp(const struct kw_str *replies) {
         if (result == KW_REPLY_MORE) break;
         at += used;
     }
-    KW_ASSERT(kw_reply_scan_idle(&scan));
+    KW_ASSERT(scan.state == 0 && scan.pending == 0);
 }
 
 /*

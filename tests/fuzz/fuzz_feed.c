@@ -74,7 +74,7 @@ static void drain_output(struct kw_worker *worker, struct kw_session *session) {
             KW_ASSERT(kw_reply_scan(&scan, seg->chunk->data + seg->off + at, seg->len - at, &used) != KW_REPLY_ERROR);
         }
     }
-    KW_ASSERT(kw_reply_scan_idle(&scan));
+    KW_ASSERT(scan.state == 0 && scan.pending == 0);
     kw_outq_clear(&session->pipeline.out, worker->pool);
 }
 

@@ -21,7 +21,7 @@ static enum kw_reply_result scan_copy(struct kw_reply_scan *scan, const char *by
     enum kw_reply_result result = kw_reply_scan(scan, exact, len, used);
     kw_free(exact);
     if (result == KW_REPLY_MORE) KW_ASSERT(*used == len);
-    if (result == KW_REPLY_DONE) KW_ASSERT(*used <= len && kw_reply_scan_idle(scan));
+    if (result == KW_REPLY_DONE) KW_ASSERT(*used <= len && scan->state == 0 && scan->pending == 0);
     return result;
 }
 
@@ -41,7 +41,7 @@ static void scan_stream(const char *bytes, size_t len, size_t piece_max, uint32_
         at += used;
         if (result == KW_REPLY_DONE) kw_str_printf(out, "%c ends at %zu\n", scan.first, at);
     }
-    kw_str_printf(out, "idle %d\n", (int)kw_reply_scan_idle(&scan));
+    kw_str_printf(out, "idle %d\n", scan.state == 0 && scan.pending == 0);
 }
 
 static void check_prefixes(const char *bytes, size_t len) {

@@ -107,7 +107,7 @@ static void assert_done(struct kw_reply_scan *scan, const struct reply *reply, s
     assert_int_equal(scan_exact(scan, reply->bytes + from, reply->len - from, &used), KW_REPLY_DONE);
     assert_int_equal(used, reply->len - from);
     assert_int_equal(scan->first, reply->bytes[0]);
-    assert_true(kw_reply_scan_idle(scan));
+    assert_true(scan->state == 0 && scan->pending == 0);
 }
 
 static void assert_more(struct kw_reply_scan *scan, const char *bytes, size_t len) {
@@ -119,7 +119,7 @@ static void assert_more(struct kw_reply_scan *scan, const char *bytes, size_t le
 static void test_finds_end_of_every_type(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(good); i++) {
         struct kw_reply_scan scan = {0};
-        assert_true(kw_reply_scan_idle(&scan));
+        assert_true(scan.state == 0 && scan.pending == 0);
         assert_done(&scan, &good[i], 0);
     }
 }
@@ -129,7 +129,7 @@ static void test_split_input_gives_same_result(void **state KW_UNUSED) {
         for (size_t cut = 0; cut < good[i].len; cut++) {
             struct kw_reply_scan scan = {0};
             assert_more(&scan, good[i].bytes, cut);
-            assert_int_equal(kw_reply_scan_idle(&scan), cut == 0);
+            assert_int_equal(scan.state == 0 && scan.pending == 0, cut == 0);
             assert_done(&scan, &good[i], cut);
         }
         struct kw_reply_scan scan = {0};
@@ -176,7 +176,7 @@ static void test_rejects_invalid_resp(void **state KW_UNUSED) {
             size_t used = 0;
             enum kw_reply_result first = scan_exact(&scan, bad[i].bytes, cut, &used);
             if (first == KW_REPLY_DONE) { /* the error follows a valid reply */
-                assert_true(kw_reply_scan_idle(&scan));
+                assert_true(scan.state == 0 && scan.pending == 0);
                 assert_int_equal(scan_exact(&scan, bad[i].bytes + used, bad[i].len - used, &used), KW_REPLY_ERROR);
                 continue;
             }
@@ -240,7 +240,7 @@ static void test_unwrapped_array_ends_after_header(void **state KW_UNUSED) {
         struct kw_reply_scan scan = {0};
         size_t used = 0, more = 0;
         kw_reply_scan_unwrap(&scan);
-        assert_true(kw_reply_scan_idle(&scan));
+        assert_true(scan.state == 0 && scan.pending == 0);
         if (cut > 0 && cut < 5) assert_int_equal(kw_reply_scan(&scan, text, cut, &used), KW_REPLY_MORE);
         assert_int_equal(kw_reply_scan(&scan, text + used, sizeof(text) - 1 - used, &more), KW_REPLY_DONE);
         assert_int_equal(used + more, 5);

@@ -300,7 +300,7 @@ static void test_need_never_exceeds_missing_bytes(void **state KW_UNUSED) {
             feed_init(&feed, f->bytes);
             assert_int_equal(feed_upto(&feed, &open_limits, len), KW_REQUEST_MORE);
             assert_true(feed.needed > len && feed.needed <= f->len);
-            assert_int_equal(kw_request_parse_started(&feed.parse), len > 0);
+            assert_int_equal(feed.parse.state != 0, len > 0);
             feed_deinit(&feed);
         }
     }
@@ -330,7 +330,7 @@ static void test_parses_pipelined_requests(void **state KW_UNUSED) {
         at += parse.frame_len;
         frames++;
         kw_request_parse_reset(&parse);
-        assert_false(kw_request_parse_started(&parse));
+        assert_false(parse.state != 0);
         assert_null(parse.unquoted);
     }
     size_t good = 0;
