@@ -56,6 +56,11 @@ static inline bool kw_arg_equals(struct kw_arg arg, const char *text) {
     return kw_arg_same(arg, kw_arg_of(text));
 }
 
+/* Returns true if one of the two texts starts with the other. */
+static inline bool kw_arg_overlaps(struct kw_arg a, struct kw_arg b) {
+    return memcmp(a.data, b.data, a.len < b.len ? a.len : b.len) == 0;
+}
+
 /* Returns the bytes of `*rest` before the first `separator`, or all of them, and advances past that separator. */
 struct kw_arg kw_arg_cut(struct kw_arg *rest, char separator);
 

@@ -28,6 +28,12 @@
 /* Returns the enclosing object of type `type`, given a pointer to its `member`. */
 #define KW_CONTAINER_OF(ptr, type, member) ((type *)(void *)((char *)(ptr)-offsetof(type, member)))
 
+/* Orders unsigned integers for qsort(). */
+static inline int kw_compare_unsigned(const void *a, const void *b) {
+    unsigned x = *(const unsigned *)a, y = *(const unsigned *)b;
+    return (x > y) - (x < y);
+}
+
 /*
  * Aborts if `cond` is false, in every build type, after printing the file, line and condition to standard error. Use it
  * only for programming errors, never to validate input from a peer.

@@ -19,7 +19,6 @@
 #define KW_DISK_FILE_IDENTITY     "identity"
 #define KW_DISK_FILE_IDENTITY_NEW "identity.new"
 #define KW_DISK_FILE_PEERS        "peers"
-#define KW_DISK_FILE_PEERS_NEW    "peers.new"
 #define KW_DISK_FILE_RESERVE      "reserve"
 
 enum { KW_DISK_CLUSTER_MAX = 64, KW_DISK_KNOWN_PEERS_MAX = 1024 };

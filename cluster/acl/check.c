@@ -10,9 +10,8 @@
 #include <string.h>
 
 #include "base/error.h"
+#include "cluster/keyspace/key_name_positions.h"
 #include "cluster/keyspace/numbered_databases.h"
-
-enum { FENCED_PREFIX_ARGC = 3 }; /* arguments before the wrapped command */
 
 const char *const kw_denial_names[] = {[KW_DENIED_DATABASE] = "database",
                                        [KW_DENIED_COMMAND] = "command",
@@ -228,8 +227,8 @@ struct kw_verdict kw_user_check(const struct kw_user *user, unsigned database, c
     if (!user->restricted) return (struct kw_verdict){0};
     struct kw_verdict verdict = check_selectors(user, database, cmd, argv, argc);
     if (verdict.denial || cmd->serving->handler != KW_HANDLER_fenced) return verdict;
-    argv += FENCED_PREFIX_ARGC;
-    argc -= FENCED_PREFIX_ARGC;
+    argv += KW_FENCED_PREFIX_ARGC;
+    argc -= KW_FENCED_PREFIX_ARGC;
     cmd = kw_command_resolve(argv, argc);
     /* FENCED itself rejects unknown commands and commands that run other commands. */
     return cmd && kw_command_arity_ok(cmd, argc) ? check_selectors(user, database, cmd, argv, argc) : verdict;

@@ -127,11 +127,6 @@ bool kw_selector_is_database_rule(const struct kw_arg *rule) {
     return is_database_list(rule) || kw_arg_is(rule, "alldbs") || kw_arg_is(rule, "resetdbs");
 }
 
-static int compare_databases(const void *a, const void *b) {
-    unsigned x = *(const unsigned *)a, y = *(const unsigned *)b;
-    return (x > y) - (x < y);
-}
-
 /* alldbs, resetdbs, or db=N[,N...]. Each replaces the earlier ones. */
 static const char *set_databases(struct kw_selector *selector, const struct kw_arg *rule) {
     selector->limits_databases = !kw_arg_is(rule, "alldbs");
@@ -150,7 +145,7 @@ static const char *set_databases(struct kw_selector *selector, const struct kw_a
         if (negative || number > INT_MAX) return "The provided database ID is out of range";
         list[count++] = (unsigned)number;
     }
-    qsort(list, count, sizeof(*list), compare_databases);
+    qsort(list, count, sizeof(*list), kw_compare_unsigned);
     for (size_t i = 0; i < count; i++) {
         if (i == 0 || list[i] != list[i - 1]) list[selector->database_count++] = list[i];
     }

@@ -215,6 +215,11 @@ const struct kw_command *kw_command_resolve(const struct kw_arg *argv, size_t ar
 /* Returns the command with this full name, such as "config|get", or NULL. */
 const struct kw_command *kw_command_by_full_name(const char *name, size_t len);
 
+/* HELP subcommands, such as XINFO HELP, return the same text on every node. */
+static inline bool kw_command_is_help(const struct kw_command *cmd) {
+    return cmd->name_len > 5 && strcmp(cmd->name + cmd->name_len - 5, "|help") == 0;
+}
+
 unsigned kw_command_table_count(void);                  /* built-in commands and subcommands */
 unsigned kw_command_count(void);                        /* built-in plus learned */
 const struct kw_command *kw_command_by_id(unsigned id); /* NULL if the ID is unknown */

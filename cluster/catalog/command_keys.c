@@ -398,15 +398,10 @@ static bool declares_none(struct scan *scan, const struct kw_command *cmd) {
     return at < scan->have && parse_strict(&scan->argv[at]) == 0;
 }
 
-static int compare_positions(const void *a, const void *b) {
-    unsigned x = *(const unsigned *)a, y = *(const unsigned *)b;
-    return (x > y) - (x < y);
-}
-
 static void sort_positions(struct kw_key_positions *keys) {
     for (unsigned i = 1; i < keys->count; i++) {
         if (keys->pos[i - 1] > keys->pos[i]) {
-            qsort(keys->pos, keys->count, sizeof(*keys->pos), compare_positions);
+            qsort(keys->pos, keys->count, sizeof(*keys->pos), kw_compare_unsigned);
             return;
         }
     }

@@ -108,8 +108,7 @@ static struct kw_serving by_keys(const struct kw_command *cmd) {
 }
 
 static struct kw_serving without_keys(const struct kw_command *cmd) {
-    static const char help[] = "|help";
-    bool is_help = cmd->name_len >= sizeof(help) && strcmp(cmd->name + cmd->name_len - (sizeof(help) - 1), help) == 0;
+    bool is_help = kw_command_is_help(cmd);
     if (cmd->flags & KW_CMD_BLOCKING) return rejected("it can block, but has no key to select a shard");
     /* No flag declares connection state. But a command that acts on neither data nor the server has no other target. */
     if (!(cmd->flags & (KW_CMD_READONLY | KW_CMD_WRITE | KW_CMD_ADMIN)) && !is_help && !cmd->container)
@@ -385,9 +384,9 @@ static int int_of(const redisReply *reply) {
 /* Converts a list of names to a bit mask, ignoring unknown names. */
 static uint64_t parse_flags(const redisReply *list, const char *const *names, unsigned count) {
     uint64_t bits = 0;
-    for (size_t i = 0; kw_redis_is(list, REDIS_REPLY_ARRAY) && i < list->elements; i++) {
+    KW_REDIS_FOREACH (flag, list) {
         for (unsigned n = 0; n < count; n++) {
-            if (names[n] && kw_redis_text_is(list->element[i], names[n])) bits |= 1ULL << n;
+            if (names[n] && kw_redis_text_is(flag, names[n])) bits |= 1ULL << n;
         }
     }
     return bits;
@@ -409,8 +408,7 @@ static int learn_category(const char *name, size_t len) {
 /* Converts a list such as "@read", "@array" to a bit mask. */
 static uint64_t parse_categories(const redisReply *list) {
     uint64_t bits = 0;
-    for (size_t i = 0; kw_redis_is(list, REDIS_REPLY_ARRAY) && i < list->elements; i++) {
-        const redisReply *category = list->element[i];
+    KW_REDIS_FOREACH (category, list) {
         if (!kw_redis_text(category) || category->str[0] != '@' || !name_ok(category->str + 1, category->len - 1))
             continue;
         int bit = learn_category(category->str + 1, category->len - 1);
@@ -456,7 +454,7 @@ static struct kw_key_spec parse_key_spec(const redisReply *map) {
 
 /* Adds one reply entry, without its subcommands. Returns the result of kw_command_learn(). */
 static int learn_entry(const redisReply *entry) {
-    size_t n = entry->elements;
+    const redisReply *tip_list = kw_redis_at(entry, 7), *spec_list = kw_redis_at(entry, 8);
     struct kw_key_spec specs[LIST_MAX];
     const char *tips[LIST_MAX];
     struct kw_command_definition def = {
@@ -469,32 +467,25 @@ static int learn_entry(const redisReply *entry) {
         .key_step = int_of(entry->element[5]),
         .key_specs = specs,
         .tips = tips,
+        .acl_categories = parse_categories(kw_redis_at(entry, 6)),
+        .container = kw_redis_len(kw_redis_at(entry, 9)) > 0,
     };
-    if (n > 6) def.acl_categories = parse_categories(entry->element[6]);
-    for (size_t i = 0;
-         n > 7 && kw_redis_is(entry->element[7], REDIS_REPLY_ARRAY) && i < entry->element[7]->elements && i < LIST_MAX;
-         i++) {
-        if (kw_redis_text(entry->element[7]->element[i])) tips[def.tip_count++] = entry->element[7]->element[i]->str;
+    for (size_t i = 0; i < kw_redis_len(tip_list) && i < LIST_MAX; i++) {
+        if (kw_redis_text(tip_list->element[i])) tips[def.tip_count++] = tip_list->element[i]->str;
     }
-    if (n > 8 && kw_redis_is(entry->element[8], REDIS_REPLY_ARRAY)) {
-        if (entry->element[8]->elements > LIST_MAX) return KW_EINVALID;
-        for (size_t i = 0; i < entry->element[8]->elements; i++) {
-            specs[def.key_spec_count++] = parse_key_spec(entry->element[8]->element[i]);
-        }
-    }
-    def.container = n > 9 && kw_redis_is(entry->element[9], REDIS_REPLY_ARRAY) && entry->element[9]->elements > 0;
+    if (kw_redis_len(spec_list) > LIST_MAX) return KW_EINVALID;
+    KW_REDIS_FOREACH (spec, spec_list) specs[def.key_spec_count++] = parse_key_spec(spec);
     return kw_command_learn(&def);
 }
 
 /* Adds an entry and its subcommands (depth 1), counting new ones in `added`. Returns 0 or a fatal error. */
 static int walk_entry(const redisReply *entry, int depth, int *added) {
-    if (!kw_redis_is(entry, REDIS_REPLY_ARRAY) || entry->elements < 6 || !kw_redis_text(entry->element[0])) return 0;
+    if (kw_redis_len(entry) < 6 || !kw_redis_text(entry->element[0])) return 0;
     int result = learn_entry(entry);
     if (result == KW_ENOMEM || result == KW_ELIMIT) return result;
     if (result > 0) ++*added;
-    if (depth > 0 || entry->elements < 10 || !kw_redis_is(entry->element[9], REDIS_REPLY_ARRAY)) return 0;
-    const redisReply *subs = entry->element[9];
-    for (size_t i = 0; i < subs->elements && i < SUBCOMMANDS_MAX; i++) {
+    const redisReply *subs = depth == 0 ? kw_redis_at(entry, 9) : NULL;
+    for (size_t i = 0; i < kw_redis_len(subs) && i < SUBCOMMANDS_MAX; i++) {
         int err = walk_entry(subs->element[i], depth + 1, added);
         if (err) return err;
     }

@@ -156,11 +156,6 @@ static bool stream_read_blocks(const struct kw_arg *argv, size_t argc) {
     return false;
 }
 
-/* HELP subcommands, such as XINFO HELP, return the same text on every node. */
-static bool is_help(const struct kw_command *cmd) {
-    return cmd->name_len > 5 && strcmp(cmd->name + cmd->name_len - 5, "|help") == 0;
-}
-
 /* Parses a slot number. Returns -1 if it is invalid, in which case a node rejects the command. */
 static int slot_argument(const struct kw_arg *arg) {
     uint64_t slot;
@@ -181,7 +176,7 @@ static void plan_no_key_found(struct kw_planner *planner, const struct kw_comman
 }
 
 static void plan_keyless(struct kw_planner *planner, const struct kw_command *cmd, struct kw_plan *plan) {
-    if (plan->serve == KW_SERVE_ANY || is_help(cmd) ||
+    if (plan->serve == KW_SERVE_ANY || kw_command_is_help(cmd) ||
         (cmd->flags & (KW_CMD_MOVABLEKEYS | KW_CMD_READONLY | KW_CMD_WRITE))) {
         plan->kind = KW_PLAN_FORWARD;
         plan->slot = -1;

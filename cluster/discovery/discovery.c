@@ -96,15 +96,6 @@ static void ensure_seeds(struct kw_discovery *d) {
     for (int i = 0; i < d->seed_count; i++) kw_disc_add_peer(d, d->seeds[i].host, d->seeds[i].port, true);
 }
 
-/* Adds the nodes of a hint for another cluster as peers. They are not in the topology yet. */
-static void ensure_hinted(struct kw_discovery *d) {
-    const char *host;
-    unsigned port;
-    for (unsigned i = 0; kw_disc_hint_node(d->hint, i, &host, &port); i++) {
-        if (host) kw_disc_add_peer(d, host, port, false);
-    }
-}
-
 /* Returns true if the peer is a seed name for a node that is also connected by its own address. */
 static bool is_duplicate(const struct kw_discovery *d, const struct kw_disc_peer *peer) {
     int index = kw_topology_find_id(d->current, peer->id);
@@ -138,14 +129,13 @@ static void sync_peers(struct kw_discovery *d) {
     (void)connect_nodes(d, d->current);
     for (unsigned i = 0; i < d->peer_count;) {
         struct kw_disc_peer *peer = d->peers[i];
-        bool named = peer->listed;
-        if (named) {
+        if (peer->listed) {
             peer->unlisted_since_ms = 0;
         } else if (peer->unlisted_since_ms == 0) {
             peer->unlisted_since_ms = now;
         }
-        bool stale = !named && now - peer->unlisted_since_ms > UNLISTED_MS && !(peer->seed && keeps_seeds);
-        if (stale || (!named && is_duplicate(d, peer))) {
+        bool stale = !peer->listed && now - peer->unlisted_since_ms > UNLISTED_MS && !(peer->seed && keeps_seeds);
+        if (stale || (!peer->listed && is_duplicate(d, peer))) {
             remove_peer(d, i);
         } else {
             i++;
@@ -339,7 +329,7 @@ static void on_round(uv_timer_t *timer) {
     d->soon = false;
     d->waiting = 0;
     if (!any_peer_responds(d)) ensure_seeds(d);
-    if (d->hint && d->current && kw_disc_hint_is_foreign(d->hint, d->current)) ensure_hinted(d);
+    if (d->hint && d->current && kw_disc_hint_is_foreign(d->hint, d->current)) kw_disc_hint_add_peers(d->hint, d);
     if (d->current) sync_peers(d);
     if (d->locator) kw_disc_locator_run(d->locator);
     if (polls) {

@@ -150,7 +150,7 @@ bool kw_disc_hint_compare(const struct kw_disc_hint *hint, const struct kw_topol
 void kw_disc_hint_mark_in_sync(const struct kw_disc_hint *hint, struct kw_topology *topo);
 /* Returns true if any view comes from a node in the hint, and includes other nodes or slots. */
 bool kw_disc_hint_is_confirmed(const struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n);
-/* Gets the address of the nth node; `*host` is NULL if it is unknown. Returns false past the end. */
-bool kw_disc_hint_node(const struct kw_disc_hint *hint, unsigned nth, const char **host, unsigned *port);
+/* Adds the nodes of a hint for another cluster as peers. They are not in the topology yet. */
+void kw_disc_hint_add_peers(const struct kw_disc_hint *hint, struct kw_discovery *d);
 
 #endif

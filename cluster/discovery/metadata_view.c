@@ -170,9 +170,8 @@ bool kw_disc_hint_is_confirmed(const struct kw_disc_hint *hint, const struct kw_
     return false;
 }
 
-bool kw_disc_hint_node(const struct kw_disc_hint *hint, unsigned nth, const char **host, unsigned *port) {
-    if (nth >= hint->node_count) return false;
-    *host = hint->nodes[nth].host[0] ? hint->nodes[nth].host : NULL;
-    *port = hint->nodes[nth].port;
-    return true;
+void kw_disc_hint_add_peers(const struct kw_disc_hint *hint, struct kw_discovery *d) {
+    for (unsigned i = 0; i < hint->node_count; i++) {
+        if (hint->nodes[i].host[0]) kw_disc_add_peer(d, hint->nodes[i].host, hint->nodes[i].port, false);
+    }
 }

@@ -77,10 +77,6 @@ void kw_learner_free(struct kw_learner *learner) {
     kw_free(learner);
 }
 
-static bool begins_with(struct kw_arg text, struct kw_arg start) {
-    return text.len >= start.len && memcmp(text.data, start.data, start.len) == 0;
-}
-
 /* ---- Rows */
 
 static enum kw_verdict explain(struct kw_prefix_row *row, enum kw_verdict verdict, const char *reason) {
@@ -155,7 +151,7 @@ static struct kw_queue_state *find_queue(struct kw_learner *learner, const struc
 static bool is_denied(const char *deny, struct kw_arg start) {
     for (struct kw_arg rest = kw_arg_of(deny); rest.len > 0;) {
         struct kw_arg item = kw_arg_cut(&rest, ' '), prefix = kw_arg_cut(&(struct kw_arg){item.data, item.len}, '*');
-        if (item.len > 0 && (begins_with(start, prefix) || begins_with(prefix, start))) return true;
+        if (item.len > 0 && kw_arg_overlaps(start, prefix)) return true;
     }
     return false;
 }
@@ -281,10 +277,6 @@ static void add_queues(struct kw_learner *learner) {
 
 /* ---- Other prefixes */
 
-static int by_value(const void *a, const void *b) {
-    return (*(const uint32_t *)a > *(const uint32_t *)b) - (*(const uint32_t *)a < *(const uint32_t *)b);
-}
-
 /* Sorts by prefix, and then by age. */
 static int by_prefix(const void *a, const void *b) {
     const struct entry *one = *(const struct entry *const *)a, *other = *(const struct entry *const *)b;
@@ -315,7 +307,7 @@ static enum kw_verdict judge_keys(struct kw_learner *learner, const struct entry
         /* No pattern matches both user:7 and user:7:cart. */
         within_id += entries[i]->has_id && sample->shortest > kw_sample_prefix(sample).len;
     }
-    qsort(learner->hashes, count, sizeof(*learner->hashes), by_value);
+    qsort(learner->hashes, count, sizeof(*learner->hashes), kw_compare_unsigned);
     for (size_t first = 0, end = 0; first < count; first = end, keys++) {
         while (end < count && learner->hashes[end] == learner->hashes[first]) end++;
         shared += (end - first) * 100 >= samples * SHARED_PERCENT;

@@ -108,16 +108,11 @@ void kw_families_append_error(const struct kw_families *families, const struct k
     kw_free(buf);
 }
 
-/* Returns true if one of the two texts starts with the other. */
-static bool overlap(struct kw_arg a, struct kw_arg b) {
-    return memcmp(a.data, b.data, a.len < b.len ? a.len : b.len) == 0;
-}
-
 /* Returns true if the family renames some names that start with the prefix. */
 static bool may_rename(const struct kw_family *family, struct kw_arg prefix) {
     size_t at = family->parts.before.len;
-    return growth_of(family) && overlap(prefix, family->parts.before) &&
-           (prefix.len <= at || overlap((struct kw_arg){prefix.data + at, prefix.len - at}, family->parts.tag));
+    return growth_of(family) && kw_arg_overlaps(prefix, family->parts.before) &&
+           (prefix.len <= at || kw_arg_overlaps((struct kw_arg){prefix.data + at, prefix.len - at}, family->parts.tag));
 }
 
 void kw_families_add_prefixes(const struct kw_families *families, struct kw_arg prefix, struct kw_args *out) {

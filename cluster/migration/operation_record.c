@@ -168,87 +168,66 @@ void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op)
     if (op->why[0]) kw_str_printf(out, " why=%s", op->why);
 }
 
-/* Returns the value of a "name=value" field, or NULL if the field has another name. */
-static const char *value_of(const char *at, const char *end, const char *name) {
-    size_t len = strlen(name);
-    return (size_t)(end - at) > len && memcmp(at, name, len) == 0 && at[len] == '=' ? at + len + 1 : NULL;
+static bool parse_slots(struct kw_slot_set *set, struct kw_arg text) {
+    return kw_slot_set_parse(set, text.data, text.data + text.len) == text.data + text.len;
 }
 
-static bool parse_transfer(struct kw_migration_op *op, const char *at, const char *end) {
+static bool parse_transfer(struct kw_migration_op *op, struct kw_arg field) {
     char from[KW_TOPO_ID_LEN + 1] = "", to[KW_TOPO_ID_LEN + 1] = "";
     size_t head = 2 * KW_TOPO_ID_LEN + 2;
-    if ((size_t)(end - at) <= head || at[KW_TOPO_ID_LEN] != '>' || at[head - 1] != ':') return false;
-    memcpy(from, at, KW_TOPO_ID_LEN);
-    memcpy(to, at + KW_TOPO_ID_LEN + 1, KW_TOPO_ID_LEN);
-    return kw_slot_set_parse(&kw_migration_op_add(op, from, to)->slots, at + head, end) == end;
+    if (field.len <= head || field.data[KW_TOPO_ID_LEN] != '>' || field.data[head - 1] != ':') return false;
+    memcpy(from, field.data, KW_TOPO_ID_LEN);
+    memcpy(to, field.data + KW_TOPO_ID_LEN + 1, KW_TOPO_ID_LEN);
+    return parse_slots(&kw_migration_op_add(op, from, to)->slots, (struct kw_arg){field.data + head, field.len - head});
 }
 
-static bool parse_step(enum kw_migration_step *step, const char *at, const char *end) {
+static bool parse_step(enum kw_migration_step *step, struct kw_arg name) {
     unsigned index = 0;
-    while (index < KW_MIGRATION_STEPS && !kw_arg_equals((struct kw_arg){at, (size_t)(end - at)}, steps[index])) index++;
+    while (index < KW_MIGRATION_STEPS && !kw_arg_equals(name, steps[index])) index++;
     *step = (enum kw_migration_step)index;
     return index < KW_MIGRATION_STEPS;
 }
 
 /* Parses the window of the transfer that was parsed last. */
-static bool parse_other_window(struct kw_migration_op *op, const char *at, const char *end) {
+static bool parse_other_window(struct kw_migration_op *op, struct kw_arg rest) {
     if (op->transfer_count < 2 || !kw_migration_op_has_window(op)) return false;
     struct kw_migration_transfer *transfer = &op->transfers[op->transfer_count - 1];
-    struct kw_arg rest = {at, (size_t)(end - at)};
     struct kw_arg step = kw_arg_cut(&rest, ':'), bytes = kw_arg_cut(&rest, ':');
-    if (rest.len == 0 || !parse_step(&transfer->step, step.data, step.data + step.len)) return false;
+    if (rest.len == 0 || !parse_step(&transfer->step, step)) return false;
     transfer->large_bytes = kw_digits(bytes.data, bytes.data + bytes.len);
     return transfer->step != KW_MIGRATION_READY && transfer->step != KW_MIGRATION_ENDED &&
-           kw_slot_set_parse(&transfer->window, rest.data, end) == end && kw_slot_set_count(&transfer->window) > 0;
+           parse_slots(&transfer->window, rest) && kw_slot_set_count(&transfer->window) > 0;
 }
 
-static bool parse_field(struct kw_migration_op *op, const char *at, const char *end) {
-    const char *keys = value_of(at, end, "keys"), *total = value_of(at, end, "total");
-    const char *moved = value_of(at, end, "moved"), *left = value_of(at, end, "left");
-    if (keys) op->keys = kw_digits(keys, end);
-    if (total) op->total = (unsigned)kw_digits(total, end);
-    if (moved) op->moved = (unsigned)kw_digits(moved, end);
-    if (left) op->skipped = (unsigned)kw_digits(left, end);
-    op->cancelled = op->cancelled || value_of(at, end, "cancelled");
-    op->paused = op->paused || value_of(at, end, "paused");
-    op->large = op->large || value_of(at, end, "large");
-    const char *id = value_of(at, end, "id"), *blocking = value_of(at, end, "blocking");
-    const char *window_id = value_of(at, end, "window_id"), *reason = value_of(at, end, "auto");
-    if (reason && kw_migration_reason_text(kw_digits(reason, end)))
-        op->reason = (enum kw_migration_reason)kw_digits(reason, end);
-    const char *fallback = value_of(at, end, "fallback");
-    if (fallback && kw_migration_fallback_text(kw_digits(fallback, end)))
-        op->fallback = (enum kw_migration_fallback)kw_digits(fallback, end);
-    if (window_id) op->window_id = (uint32_t)kw_digits(window_id, end);
-    if (id) op->id = (uint32_t)kw_digits(id, end);
-    if (blocking) op->large_bytes = kw_digits(blocking, end);
-    const char *window = value_of(at, end, "window"), *also = value_of(at, end, "also");
-    if (also) return parse_other_window(op, also, end);
-    if (window) return kw_slot_set_parse(&op->window, window, end) == end;
-    return !memchr(at, '>', (size_t)(end - at)) || parse_transfer(op, at, end);
+static bool parse_field(struct kw_migration_op *op, struct kw_arg field) {
+    struct kw_arg value = field, name = kw_arg_cut(&value, '=');
+    if (name.len == field.len) name.len = 0; /* it is not NAME=VALUE */
+    size_t number = kw_digits(value.data, value.data + value.len);
+    if (kw_arg_equals(name, "keys")) op->keys = number;
+    if (kw_arg_equals(name, "total")) op->total = (unsigned)number;
+    if (kw_arg_equals(name, "moved")) op->moved = (unsigned)number;
+    if (kw_arg_equals(name, "left")) op->skipped = (unsigned)number;
+    if (kw_arg_equals(name, "cancelled")) op->cancelled = true;
+    if (kw_arg_equals(name, "paused")) op->paused = true;
+    if (kw_arg_equals(name, "large")) op->large = true;
+    if (kw_arg_equals(name, "auto") && kw_migration_reason_text(number)) op->reason = (enum kw_migration_reason)number;
+    if (kw_arg_equals(name, "fallback") && kw_migration_fallback_text(number))
+        op->fallback = (enum kw_migration_fallback)number;
+    if (kw_arg_equals(name, "window_id")) op->window_id = (uint32_t)number;
+    if (kw_arg_equals(name, "id")) op->id = (uint32_t)number;
+    if (kw_arg_equals(name, "blocking")) op->large_bytes = number;
+    if (kw_arg_equals(name, "also")) return parse_other_window(op, value);
+    if (kw_arg_equals(name, "window")) return parse_slots(&op->window, value);
+    return !memchr(field.data, '>', field.len) || parse_transfer(op, field);
 }
 
-static const char *field_end(const char *at, const char *end) {
-    const char *blank = memchr(at, ' ', (size_t)(end - at));
-    return blank ? blank : end;
-}
-
-static bool parse(struct kw_migration_op *op, const char *at, const char *end) {
-    static const char kind[] = "move ";
-    if ((size_t)(end - at) < sizeof(kind) || memcmp(at, kind, sizeof(kind) - 1) != 0) return false;
-    at += sizeof(kind) - 1;
-    const char *stop = field_end(at, end);
-    if (!parse_step(&op->step, at, stop)) return false;
-    while (stop < end) {
-        at = stop + 1;
-        stop = field_end(at, end);
-        const char *why = value_of(at, end, "why");
-        if (why) {
-            snprintf(op->why, sizeof(op->why), "%.*s", (int)(end - why), why);
-            break;
-        }
-        if (!parse_field(op, at, stop)) return false;
+static bool parse(struct kw_migration_op *op, struct kw_arg rest) {
+    if (!kw_arg_equals(kw_arg_cut(&rest, ' '), "move") || !parse_step(&op->step, kw_arg_cut(&rest, ' '))) return false;
+    while (rest.len > 0 && !kw_starts_with(rest.data, rest.len, "why=")) {
+        if (!parse_field(op, kw_arg_cut(&rest, ' '))) return false;
     }
+    (void)kw_arg_cut(&rest, '=');
+    snprintf(op->why, sizeof(op->why), "%.*s", (int)rest.len, rest.data);
     if (!kw_migration_op_has_window(op)) { /* swap_window() must not pass these on */
         op->window = (struct kw_slot_set){0};
         op->large_bytes = 0;
@@ -258,7 +237,7 @@ static bool parse(struct kw_migration_op *op, const char *at, const char *end) {
 
 bool kw_migration_op_parse(struct kw_migration_op *op, const char *text, size_t len) {
     *op = (struct kw_migration_op){0};
-    if (parse(op, text, text + len)) return true;
+    if (parse(op, (struct kw_arg){text, len})) return true;
     kw_migration_op_deinit(op);
     return false;
 }

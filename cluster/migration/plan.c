@@ -24,10 +24,6 @@
 
 enum { RETRY_MS = 100 };
 
-static void set_action(struct kw_migration_next *next, enum kw_migration_action action) {
-    next->action = action;
-}
-
 static void wait_for(struct kw_migration_next *next, uint64_t ms, const char *why) {
     *next = (struct kw_migration_next){.action = KW_MIGRATION_WAIT, .wait_ms = (unsigned)ms, .why = why};
 }
@@ -59,7 +55,7 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
     } else if (input->target_full) {
         finish(next, "the target primary has less than 10% of its maxmemory free");
     } else {
-        set_action(next, input->progress.measured ? KW_MIGRATION_RECORD : KW_MIGRATION_MEASURE);
+        next->action = input->progress.measured ? KW_MIGRATION_RECORD : KW_MIGRATION_MEASURE;
     }
 }
 
@@ -70,26 +66,26 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
     if (!input->nodes_known || !input->source_up || !input->target_up) {
         wait_for(next, RETRY_MS, "a primary is unreachable and some slots are partially migrated");
     } else if (input->owned) {
-        set_action(next, KW_MIGRATION_RECORD);
+        next->action = KW_MIGRATION_RECORD;
     } else if (!progress->begun) {
-        set_action(next, KW_MIGRATION_BEGIN);
+        next->action = KW_MIGRATION_BEGIN;
     } else if (!progress->marked) {
-        set_action(next, KW_MIGRATION_MARK);
+        next->action = KW_MIGRATION_MARK;
     } else if (progress->unconfirmed) {
-        set_action(next, KW_MIGRATION_CONFIRM);
+        next->action = KW_MIGRATION_CONFIRM;
         next->why = "the source or target shard has no replica with the latest keys yet";
     } else if (!progress->opened) {
-        set_action(next, KW_MIGRATION_ACCEPT);
+        next->action = KW_MIGRATION_ACCEPT;
     } else if (progress->batch == KW_BATCH_LOCKED) {
-        set_action(next, KW_MIGRATION_SEND);
+        next->action = KW_MIGRATION_SEND;
     } else if (progress->batch != KW_BATCH_NONE) {
-        set_action(next, progress->batch == KW_BATCH_SENT ? KW_MIGRATION_FORGET : KW_MIGRATION_UNLOCK);
+        next->action = progress->batch == KW_BATCH_SENT ? KW_MIGRATION_FORGET : KW_MIGRATION_UNLOCK;
     } else if (progress->large_bytes > input->op->large_bytes) {
-        set_action(next, KW_MIGRATION_RECORD);
+        next->action = KW_MIGRATION_RECORD;
     } else if (!progress->empty) {
-        set_action(next, KW_MIGRATION_LOCK);
+        next->action = KW_MIGRATION_LOCK;
     } else {
-        set_action(next, progress->cleared ? KW_MIGRATION_RECORD : KW_MIGRATION_CLEAR);
+        next->action = progress->cleared ? KW_MIGRATION_RECORD : KW_MIGRATION_CLEAR;
     }
 }
 
@@ -99,15 +95,15 @@ static void plan_claim(struct kw_migration_next *next, const struct kw_migration
     if (!input->nodes_known || !input->target_up) {
         wait_for(next, RETRY_MS, "the primary that holds the keys of some slots is unreachable");
     } else if (!progress->claimed) {
-        set_action(next, KW_MIGRATION_TAKE);
+        next->action = KW_MIGRATION_TAKE;
     } else if (input->failover) {
         wait_for(next, RETRY_MS, NULL);
     } else if (!input->source_up) {
         wait_for(next, RETRY_MS, "a primary is unreachable");
     } else if (!progress->notified) {
-        set_action(next, KW_MIGRATION_NOTIFY);
+        next->action = KW_MIGRATION_NOTIFY;
     } else {
-        set_action(next, progress->settled ? KW_MIGRATION_RECORD : KW_MIGRATION_SETTLE);
+        next->action = progress->settled ? KW_MIGRATION_RECORD : KW_MIGRATION_SETTLE;
     }
 }
 
@@ -117,11 +113,11 @@ static void plan_claim(struct kw_migration_next *next, const struct kw_migration
  */
 static void plan_atomic(struct kw_migration_next *next, const struct kw_migration_input *input) {
     if (input->progress.atomic_failed || (!input->nodes_known && input->op->cancelled)) {
-        set_action(next, KW_MIGRATION_RECORD);
+        next->action = KW_MIGRATION_RECORD;
     } else if (!input->nodes_known || (!input->source_up && !input->target_up)) {
         wait_for(next, RETRY_MS, "a primary is unreachable");
     } else {
-        set_action(next, KW_MIGRATION_POLL);
+        next->action = KW_MIGRATION_POLL;
     }
 }
 

@@ -216,22 +216,19 @@ int kw_topo_view_parse(struct kw_topo_view **out, const char *text, size_t len, 
 
     struct kw_topo_view *view = kw_calloc_try(1, sizeof(*view));
     if (!view) return KW_ENOMEM;
-    int rc = KW_ENOMEM;
     view->nodes = kw_calloc_try(lines, sizeof(*view->nodes));
-    if (!view->nodes) goto err_after_view;
     memset(view->owner, 0xff, sizeof(view->owner));
 
-    rc = parse_text(view, (struct kw_arg){text, len});
-    if (rc != 0) goto err_after_view;
+    int rc = view->nodes ? parse_text(view, (struct kw_arg){text, len}) : KW_ENOMEM;
+    if (rc != 0) {
+        kw_topo_view_free(view);
+        return rc;
+    }
     KW_ASSERT(view->self < view->node_count);
     repair_self_host(view, from_host);
     snprintf(view->reached_at, sizeof(view->reached_at), "%s", from_host);
     *out = view;
     return 0;
-
-err_after_view:
-    kw_topo_view_free(view);
-    return rc;
 }
 
 void kw_topo_view_free(struct kw_topo_view *view) {

@@ -221,19 +221,17 @@ static bool same_node(const struct kw_topology *old, int from, const struct kw_t
     return strcmp(old->nodes[from].id, fresh->nodes[to].id) == 0;
 }
 
-/*
- * Groups changed slots by old and new owner, storing up to `max` groups. Returns their count, or max + 1 on overflow.
- */
-static unsigned collect_moves(const struct kw_topology *old, const struct kw_topology *fresh, struct move *moves,
-                              unsigned max) {
+/* Groups changed slots by old and new owner. Returns the number of groups, or MAX_LINES + 1 on overflow. */
+static unsigned collect_moves(const struct kw_topology *old, const struct kw_topology *fresh,
+                              struct move moves[MAX_LINES]) {
     unsigned count = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         int from = old->owner[slot], to = fresh->owner[slot];
         if (same_node(old, from, fresh, to)) continue;
         unsigned i = 0;
-        while (i < count && i < max && !(moves[i].from == from && moves[i].to == to)) i++;
-        if (i == max) {
-            count = max + 1;
+        while (i < count && i < MAX_LINES && !(moves[i].from == from && moves[i].to == to)) i++;
+        if (i == MAX_LINES) {
+            count = MAX_LINES + 1;
         } else if (i == count) {
             moves[count++] = (struct move){from, to, 1};
         } else {
@@ -268,7 +266,7 @@ static void log_move(const struct kw_topology *old, const struct kw_topology *fr
 
 static void log_moves(const struct kw_topology *old, const struct kw_topology *fresh) {
     struct move moves[MAX_LINES];
-    unsigned count = collect_moves(old, fresh, moves, MAX_LINES);
+    unsigned count = collect_moves(old, fresh, moves);
     for (unsigned i = 0; i < count && i < MAX_LINES; i++) log_move(old, fresh, &moves[i]);
     if (count > MAX_LINES) kw_log(KW_LOG_NOTICE, "More slots changed owner than are listed above.");
 }

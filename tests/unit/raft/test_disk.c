@@ -236,10 +236,10 @@ static void test_peers_are_persisted(void **state KW_UNUSED) {
 /* A peer is known only once it has been persisted. */
 static void test_peer_stays_unknown_if_write_fails(void **state KW_UNUSED) {
     struct kw_disk *disk = open_as(7, "main", 0);
-    assert_int_equal(mkdir(path_of(KW_DISK_FILE_PEERS_NEW), 0700), 0);
+    assert_int_equal(mkdir(path_of(KW_DISK_FILE_PEERS ".new"), 0700), 0);
     assert_int_equal(kw_disk_peer_record(disk, 2, 22), KW_EIO);
     assert_int_equal(kw_disk_peer_check(disk, 2, 22), KW_EUNKNOWN);
-    assert_int_equal(rmdir(path_of(KW_DISK_FILE_PEERS_NEW)), 0);
+    assert_int_equal(rmdir(path_of(KW_DISK_FILE_PEERS ".new")), 0);
     assert_int_equal(kw_disk_peer_record(disk, 2, 22), 0);
     kw_disk_close(disk);
 }
