@@ -5,7 +5,6 @@
 #define XXH_INLINE_ALL
 #include <xxhash.h>
 
-#include "base/crc32.h"
 #include "base/random.h"
 
 static uint64_t seed;

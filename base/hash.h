@@ -26,4 +26,11 @@ static inline uint32_t kw_fnv1a_text(uint32_t hash, const char *text) {
     return hash;
 }
 
+/*
+ * Updates the checksum `crc` (initially 0) with `len` bytes. It is CRC-32 with the polynomial 0x04c11db7, most
+ * significant bit first, not inverted before or after. libraft puts this checksum into its files. It does not protect
+ * against forgery.
+ */
+uint32_t kw_crc32(uint32_t crc, const void *data, size_t len);
+
 #endif

@@ -13,7 +13,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/net/bind.h"
-#include "base/net/unix_socket.h"
+#include "base/net/listening.h"
 #include "base/warning.h"
 
 enum { ACCEPT_BATCH = 256, PAUSE_MS = 100 };

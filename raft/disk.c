@@ -22,9 +22,9 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/crc32.h"
 #include "base/error.h"
 #include "base/file.h"
+#include "base/hash.h"
 #include "base/log.h"
 #include "base/random.h"
 #include "base/str.h"

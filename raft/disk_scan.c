@@ -21,9 +21,9 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/crc32.h"
 #include "base/error.h"
 #include "base/file.h"
+#include "base/hash.h"
 #include "base/log.h"
 #include "raft/disk_internal.h"
 #include "raft/pages/bytes.h"

@@ -16,7 +16,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/crc32.h"
+#include "base/hash.h"
 #include "raft/disk_internal.h"
 #include "raft/pages/bytes.h"
 

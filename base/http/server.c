@@ -16,7 +16,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/http/request.h"
 #include "base/net/bind.h"
 #include "base/net/proxy_protocol.h"
 #include "base/net/stream.h"

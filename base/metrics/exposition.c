@@ -14,7 +14,6 @@
 #include "base/alloc.h"
 #include "base/file.h"
 #include "base/log.h"
-#include "base/metrics/process.h"
 #include "base/tls/certificates.h"
 
 enum { BUCKET_FIRST = 5, BUCKET_LAST = 23, US = 1000 * 1000 };

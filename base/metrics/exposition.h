@@ -46,4 +46,12 @@ void kw_expose_table(struct kw_exposition *e, const struct kw_metric *rows, size
 /* Finishes the output and frees the memory that `e` owns. */
 void kw_expose_end(struct kw_exposition *e);
 
+/* ---- process-level metrics: CPU, memory, logging and TLS. Thread-safe. ---- */
+
+/* Returns the resident set size, or 0 if /proc cannot be read. */
+uint64_t kw_resident_bytes(void);
+
+/* Writes the metrics common to all Keyway processes. `started_s` is a Unix timestamp. */
+void kw_expose_process(struct kw_exposition *e, const char *program, uint64_t started_s);
+
 #endif

@@ -13,7 +13,6 @@
 #include <unistd.h>
 
 #include "base/error.h"
-#include "base/net/unix_socket.h"
 
 enum { SOCKETS_MAX = 256 }; /* more than all port directives can open on the most addresses that `bind` allows */
 

@@ -17,7 +17,6 @@
 #include "base/arg.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "base/net/proxy_header.h"
 
 /* ---- parsing ---- */
 

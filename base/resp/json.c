@@ -5,7 +5,7 @@
  */
 #include "base/resp/json.h"
 
-#include "base/resp/cursor.h"
+#include "base/resp/value_reader.h"
 
 enum { DEPTH_MAX = 16 };
 

@@ -6,8 +6,6 @@
 
 #include <string.h>
 
-#include "base/resp/cursor.h"
-
 /* ---- the cursor ---- */
 
 static bool is_string(char type) {

@@ -1,15 +1,34 @@
 /*
- * Reads a complete RESP reply of a known shape, without copying or allocating. After an unexpected or missing
- * element, `failed` is set and every function returns an empty result. Thread-safe.
+ * Reads complete, untrusted RESP values in memory, without copying or allocating. No I/O; thread-safe.
+ *
+ * The cursor iterates element by element. An aggregate's children follow its header. The reader expects a known shape.
+ * After an unexpected or missing element, `failed` is set and every function returns an empty result.
  */
 #ifndef KW_BASE_RESP_VALUE_READER_H
 #define KW_BASE_RESP_VALUE_READER_H
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 
 #include "base/arg.h"
-#include "base/resp/cursor.h"
+
+/* One element: a string with its payload, a line, or the header of an aggregate. */
+struct kw_resp_item {
+    char type;
+    bool null;
+    uint64_t count;   /* number of child elements that follow */
+    struct kw_arg at; /* borrowed; a string's payload or a line's text */
+};
+
+struct kw_resp_cursor {
+    const char *at, *end;
+};
+
+/* Reads one element. Returns false at the end of input or on invalid RESP. */
+bool kw_resp_next(struct kw_resp_cursor *c, struct kw_resp_item *item);
+/* Skips `count` elements, including their children. */
+bool kw_resp_skip(struct kw_resp_cursor *c, uint64_t count);
 
 struct kw_resp_reader {
     struct kw_resp_cursor cursor; /* borrowed; the unread bytes */

@@ -5,7 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/acl/category.h"
+#include "cluster/acl/permission_rules.h"
 
 enum { FLAGS_MAX = 3 };
 

@@ -9,7 +9,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/glob.h"
-#include "cluster/acl/category.h"
 
 /* ---- Keyway's own categories; all others come from the command table ---- */
 

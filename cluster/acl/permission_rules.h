@@ -14,6 +14,17 @@
 #include "base/arg.h"
 #include "cluster/catalog/command.h"
 
+/*
+ * ACL categories are those that the nodes report, plus Keyway's own, which are numbered after them. Keyway's can be
+ * used by name, but are omitted from listings that clients expect to match Redis.
+ */
+enum { KW_CATEGORY_KEYWAY = KW_ACL_CATEGORIES_MAX, KW_CATEGORY_LOCK };
+
+/* Returns the number of a category (case-insensitive), or a negative value if it is unknown. */
+int kw_category_find(const char *name, size_t len);
+
+bool kw_category_has(int category, const struct kw_command *cmd);
+
 /* Key access types. With neither flag, a command reveals only a key's existence or size. */
 enum { KW_ACCESS_READ = 1, KW_ACCESS_WRITE = 2, KW_ACCESS_BOTH = 3 };
 

@@ -8,7 +8,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
-#include "base/metrics/process.h"
+#include "base/metrics/exposition.h"
 #include "base/tls/certificates.h"
 #include "cluster/discovery/discovery.h"
 #include "meta/status/status.h"

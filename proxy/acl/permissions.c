@@ -6,7 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/server_dialect.h"
-#include "cluster/acl/category.h"
+#include "cluster/acl/permission_rules.h"
 #include "cluster/keyspace/key_name_positions.h"
 #include "lua/library/library.h"
 #include "proxy/core/worker.h"

@@ -13,7 +13,6 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/resp/command_writer.h"
-#include "base/resp/cursor.h"
 #include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/scripts/event_markers.h"

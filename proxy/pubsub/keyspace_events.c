@@ -7,7 +7,6 @@
 #include "base/base.h"
 #include "base/buffer.h"
 #include "base/glob.h"
-#include "base/resp/cursor.h"
 #include "base/resp/value_reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/numbered_databases.h"

@@ -12,7 +12,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/resp/command_writer.h"
-#include "base/resp/cursor.h"
+#include "base/resp/value_reader.h"
 #include "base/str.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"

@@ -12,7 +12,7 @@
 #include "base/arg.h"
 #include "base/base.h"
 #include "base/buffer.h"
-#include "base/net/proxy_header.h"
+#include "base/net/proxy_protocol.h"
 #include "base/net/stream.h"
 #include "cluster/acl/users.h"
 #include "proxy/core/pipeline.h"

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/net/proxy_header.h"
+#include "base/net/proxy_protocol.h"
 
 /* Parses an exact copy, so that the sanitizer sees any read past `len`. */
 static enum kw_proxy_header_status parse(struct kw_proxy_header *header, const uint8_t *data, size_t len) {

@@ -15,7 +15,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/resp/cursor.h"
+#include "base/resp/value_reader.h"
 #include "meta/api/call.h"
 #include "meta/failover/failover.h"
 #include "meta/locks/prefix/scheduler.h"

@@ -20,7 +20,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/crc32.h"
+#include "base/hash.h"
 #include "base/str.h"
 
 static uint32_t file_checksum(int fd) {

@@ -22,8 +22,8 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "base/crc32.h"
 #include "base/error.h"
+#include "base/hash.h"
 #include "base/log.h"
 #include "raft/disk.h"
 #include "raft/disk_internal.h"
