@@ -3,7 +3,7 @@
  *   node.c           startup, shutdown, the work of each loop iteration, and statistics
  *   node_fsm.c       libraft's state machine callbacks
  *   node_requests.c  linearizable reads, and batching records into log entries
- *   node_elections.c      the role, term and leader, and fast elections
+ *   node_elections.c the role, term and leader, and fast elections
  *   node_members.c   membership changes, leadership transfer and the format level
  */
 #ifndef KW_RAFT_NODE_INTERNAL_H

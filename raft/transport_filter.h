@@ -32,7 +32,7 @@ bool kw_filter_preamble(struct kw_filter *filter, const unsigned char bytes[KW_F
 /* Validates the `header_len` bytes that follow it. */
 bool kw_filter_header(struct kw_filter *filter, const unsigned char *header);
 
-/* A socket handle with its filter state. kw_link_open allocates it, and libraft frees it. */
+/* A socket handle with its filter state. transport.c allocates it, and libraft frees it. */
 struct kw_filtered {
     uv_tcp_t tcp; /* must be first: libraft sees only this */
     uv_alloc_cb alloc;

@@ -1,16 +1,10 @@
-/* Judges from replication offsets which writes a replica has, as a member of the in-sync set or as a witness. */
+/* Compares a replica with samples of its primary's offset. With a lease, the primary itself judges its members. */
 #include "cluster/failover/in_sync_rules.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/hash.h"
-#include "cluster/failover/witness.h"
 #include "cluster/proxies/lease.h"
-
-/* ---- the in-sync set ---- */
-
-/* Compares a replica with samples of its primary's offset. With a lease, the primary itself judges its members. */
 
 enum {
     CAUGHT_UP_MS = KW_SYNC_LAG_MS / 2, /* less than the lag that removes it, so that a slow replica does not flap */
@@ -128,70 +122,4 @@ struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_s
         place.owed_offset = input->owed_offset;
     }
     return place;
-}
-
-/* ---- witnesses ---- */
-
-/* Offsets are comparable only within one history, identified by a replication ID. */
-
-static bool is_replica_of(const struct kw_failover_input *input, unsigned index, unsigned primary) {
-    return index != primary && input->nodes[index].primary_index == (int)primary;
-}
-
-/* Unreachable replicas count toward n, because they may have confirmed writes before they failed. */
-static unsigned quorum_size(const struct kw_failover_input *input, unsigned primary) {
-    unsigned replicas = 0;
-    for (unsigned i = 0; i < input->count; i++) replicas += is_replica_of(input, i, primary);
-    return replicas > input->durable ? replicas - input->durable + 1 : 1;
-}
-
-bool kw_witness_is_valid(const struct kw_node_info *replica) {
-    if (!kw_node_info_is_replica(replica) || replica->syncing || replica->loading) return false;
-    return strcmp(replica->link, "up") == 0 || replica->link_down_s >= 0;
-}
-
-/* Returns true for a member that has restarted, and knows which offset its append-only file reaches. */
-static bool has_reloaded(const struct kw_failover_node *node) {
-    return node->sync == KW_SYNC_IN && llabs(node->info->aof_offset) > 1;
-}
-
-static long long offset_of(const struct kw_failover_node *node) {
-    return has_reloaded(node) ? llabs(node->info->aof_offset) : node->info->offset;
-}
-
-/* A power failure can falsify what a restarted member reports, so it counts only if the primary has lost writes. */
-static bool is_witness(const struct kw_failover_node *node, const struct kw_failover_node *primary) {
-    return kw_witness_is_valid(node->info) ||
-           (primary->restarted && primary->info->aof_offset < 0 && has_reloaded(node));
-}
-
-bool kw_witness_covers(const struct kw_failover_node *one, const struct kw_failover_node *other) {
-    if (one->sync == other->sync && (has_reloaded(one) || has_reloaded(other)))
-        return offset_of(one) >= offset_of(other); /* the members share a history */
-    if (strcmp(one->info->replid, other->info->replid) == 0) return one->info->offset >= other->info->offset;
-    /* A replica that is still in an earlier history has confirmed nothing to this primary, whatever its offset. */
-    if (strcmp(one->info->replid2, other->info->replid) == 0) return true;
-    if (strcmp(other->info->replid2, one->info->replid) == 0) return false;
-    return one->sync == KW_SYNC_IN && one->history == kw_sync_history(one->info->replid);
-}
-
-/* A member with a short file may have confirmed writes that only the primary's file still has. */
-static bool may_be_behind_primary(const struct kw_failover_node *candidate, const struct kw_failover_node *witness,
-                                  const struct kw_failover_node *primary) {
-    return !kw_witness_is_valid(witness->info) && witness->info->aof_offset < 0 && !primary->info->aof_stale &&
-           offset_of(candidate) <= -primary->info->aof_offset;
-}
-
-bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned primary, unsigned candidate,
-                           uint64_t since_ms) {
-    KW_ASSERT(primary < input->count && candidate < input->count);
-    unsigned covered = 0;
-    if (!is_witness(&input->nodes[candidate], &input->nodes[primary])) return false;
-    for (unsigned i = 0; i < input->count; i++) {
-        const struct kw_failover_node *node = &input->nodes[i];
-        if (!is_replica_of(input, i, primary) || !node->info || node->info_ms < since_ms) continue;
-        covered += is_witness(node, &input->nodes[primary]) && kw_witness_covers(&input->nodes[candidate], node) &&
-                   !may_be_behind_primary(&input->nodes[candidate], node, &input->nodes[primary]);
-    }
-    return covered >= quorum_size(input, primary);
 }

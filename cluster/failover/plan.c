@@ -154,8 +154,7 @@ static int find_promoted_member(const struct kw_failover_input *input, unsigned 
         if (node->owed_offset || !node->info) continue; /* the old primary has served without one that lags */
         const struct kw_node_info *info = node->info;
         if (info->lease == KW_LEASE_EXPIRED && node->history == kw_sync_history(info->replid2)) return (int)i;
-        if (info->lease == KW_LEASE_WAITING && kw_candidate_has_its_data(input, info))
-            return (int)i; /* and restarted */
+        if (info->lease == KW_LEASE_WAITING && kw_failover_has_its_data(input, info)) return (int)i; /* and restarted */
     }
     return -1;
 }

@@ -123,6 +123,14 @@ bool kw_failover_allows_loss(long long max_loss_s, long long behind_ms);
 /* Returns why no replica could replace the primary at that index now, as a static string, or NULL if one could. */
 const char *kw_failover_check_replicas(const struct kw_failover_input *input, unsigned primary);
 
+/* ---- restarted_primary.c */
+
+/*
+ * Returns true if a restarted primary has an up-to-date append-only file. After a power failure, that cannot be proved,
+ * and the file may lack the writes since the last fsync. Only durable writes rule that out.
+ */
+bool kw_failover_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary);
+
 /*
  * Returns true if the restarted primary at that index may serve again, and be copied: no replica is about to replace
  * it, and none may have data that it has lost.

@@ -1,4 +1,4 @@
-/* Judges the replicas of a shard for plan.c. Private to this directory. No I/O; thread-safe. */
+/* Judges the replicas of a shard for plan.c and restarted_primary.c. Private to this directory. No I/O; thread-safe. */
 #ifndef KW_CLUSTER_FAILOVER_PROMOTION_CANDIDATES_H
 #define KW_CLUSTER_FAILOVER_PROMOTION_CANDIDATES_H
 
@@ -20,11 +20,10 @@ static inline bool is_planned(const struct kw_failover_input *input) {
 /* Returns why the replica must not be promoted, as a static string, or NULL if it is eligible. */
 const char *kw_candidate_check(const struct kw_failover_input *input, const struct kw_failover_node *node);
 
-/*
- * Returns true if a restarted primary has an up-to-date append-only file. After a power failure, that cannot be proved,
- * and the file may lack the writes since the last fsync. Only durable writes rule that out.
- */
-bool kw_candidate_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary);
+enum lead { LEAD_NONE, LEAD_POSSIBLE, LEAD_CERTAIN };
+
+/* Returns whether the replica has writes that its primary lost in a restart. An append-only file stores no offset. */
+enum lead kw_candidate_lead(const struct kw_failover_input *input, const struct kw_failover_node *replica);
 
 /* Compares two eligible replicas of one shard. */
 bool kw_candidate_is_better(const struct kw_failover_input *input, const struct kw_failover_node *one,

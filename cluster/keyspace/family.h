@@ -6,8 +6,8 @@
  * text, or a * that matches up to the character after the braces. The first matching family wins. The mapping is
  * injective: a name that collides with another name's stored form is rejected.
  *
- * Keyway learns families for job queues (queues.h). Their stored names are invisible to clients, and they come after
- * the operator's families. Their lines also have the fields of struct kw_learned.
+ * Keyway learns families for job queues (cluster/family_learning/). Their stored names are invisible to clients, and
+ * they come after the operator's families. Their lines also have the fields of struct kw_learned.
  *
  * A deleted family stays in the list with `tag reserved`. It changes no names, and makes the stored names of its
  * pattern unreachable, so that the nodes can reject a proxy that still uses them. It has no index. A deleted learned
