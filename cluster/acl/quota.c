@@ -1,5 +1,4 @@
-/* Counts a user's connections, requests and bytes against its limits. The counters are updated with compare-and-swap.
- */
+/* Counts a user's connections, requests and bytes against its limits, with compare-and-swap. */
 #include "cluster/acl/quota.h"
 
 #include <stdatomic.h>

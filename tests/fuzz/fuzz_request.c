@@ -76,7 +76,7 @@ static void describe(const struct stream *s, enum kw_request_result result, stru
             from = s->bigs.data + big_at;
             big_at += arg->len;
         } else {
-            KW_ASSERT(arg->off + arg->len <= (p->is_inline ? p->unquoted_len : p->frame_len));
+            KW_ASSERT(arg->off + arg->len <= p->frame_len);
         }
         kw_str_resp_bulk(out, from, arg->len);
     }
