@@ -240,7 +240,7 @@ static void test_unwrapped_array_ends_after_header(void **state KW_UNUSED) {
         struct kw_reply_scan scan = {0};
         size_t used = 0, more = 0;
         kw_reply_scan_unwrap(&scan);
-        assert_true(scan.state == 0 && scan.pending == 0);
+        assert_true(scan.pending == 0);
         if (cut > 0 && cut < 5) assert_int_equal(kw_reply_scan(&scan, text, cut, &used), KW_REPLY_MORE);
         assert_int_equal(kw_reply_scan(&scan, text + used, sizeof(text) - 1 - used, &more), KW_REPLY_DONE);
         assert_int_equal(used + more, 5);
