@@ -31,8 +31,9 @@ static void environment_read(void) {
     const char *redis_user =
         redis_password != NULL && redis_password[0] != '\0' ? kw_conn_getenv("KEYWAY_CLUSTER_USERNAME") : NULL;
     const char *source_password = getenv("KEYWAY_SOURCE_PASSWORD");
+    char *meta_secret = kw_conn_getenv("KEYWAY_META_SECRET");
     credentials = (struct kw_cli_credentials){
-        .meta_secret = kw_conn_getenv("KEYWAY_META_SECRET"),
+        .meta_secret = meta_secret != NULL ? meta_secret : getenv("KEYWAY_SECRET"), /* as in keyway-meta */
         .cluster = {.user = redis_user, .password = redis_password},
         .proxy = {.peer = KW_TLS_PROXIES,
                   .user = proxy_user,
