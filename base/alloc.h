@@ -3,8 +3,7 @@
  * failures. kw_malloc and friends abort on failure; use them for sizes that we control. The _try variants return NULL;
  * use them for sizes that a peer controls. Release builds use jemalloc, and sanitizer builds the sanitizer's allocator.
  */
-#ifndef KW_BASE_ALLOC_H
-#define KW_BASE_ALLOC_H
+#pragma once
 
 #include <stddef.h>
 
@@ -31,5 +30,3 @@ size_t kw_alloc_used_bytes(void);
  * from one thread.
  */
 void kw_alloc_purge(void);
-
-#endif

@@ -1,6 +1,5 @@
 /* Command arguments as (pointer, length) slices. They borrow the request's bytes and share their lifetime. */
-#ifndef KW_BASE_ARG_H
-#define KW_BASE_ARG_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -92,5 +91,3 @@ void kw_args_add_text(struct kw_args *args, const char *text);
 bool kw_args_contain(const struct kw_args *args, struct kw_arg arg);
 /* Frees the list and leaves it empty. */
 void kw_args_deinit(struct kw_args *args);
-
-#endif

@@ -1,6 +1,5 @@
 /* Common macros: an assertion that stays active in release builds, compiler hints, and KW_CONTAINER_OF. */
-#ifndef KW_BASE_BASE_H
-#define KW_BASE_BASE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -41,5 +40,3 @@ static inline int kw_compare_unsigned(const void *a, const void *b) {
 #define KW_ASSERT(cond) ((void)(KW_LIKELY(cond) || (kw_assert_failed(#cond, __FILE__, __LINE__), 0)))
 
 KW_NORETURN void kw_assert_failed(const char *cond, const char *file, int line);
-
-#endif

@@ -3,8 +3,7 @@
  * copied once, from the read chunk to the output chunk. A large one is forwarded by reference (zero-copy). Neither is
  * ever reassembled into one buffer. A pool and everything allocated from it belong to one thread.
  */
-#ifndef KW_BASE_BUFFER_H
-#define KW_BASE_BUFFER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -94,5 +93,3 @@ size_t kw_outq_peek(const struct kw_outq *q, char *out, size_t max);
 
 /* Appends a copy of the bytes after the first `skip` to `out`. */
 void kw_outq_append_to(const struct kw_outq *q, size_t skip, struct kw_str *out);
-
-#endif

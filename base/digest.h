@@ -2,8 +2,7 @@
  * In-memory digests from libcrypto: SHA-1 and SHA-256 (FIPS 180-4), and HMAC-SHA-256 (RFC 2104). Thread-safe. The
  * process aborts if libcrypto lacks an algorithm or runs out of memory.
  */
-#ifndef KW_BASE_DIGEST_H
-#define KW_BASE_DIGEST_H
+#pragma once
 
 #include <stddef.h>
 
@@ -25,5 +24,3 @@ void kw_sha256_finish(struct kw_sha256 *state, char out[KW_SHA256_HEX + 1]);
 
 /* Computes HMAC-SHA-256. The key may have any length, including 0. Compare MACs in constant time (CRYPTO_memcmp). */
 void kw_hmac(const void *key, size_t key_len, const void *data, size_t len, unsigned char mac[KW_HMAC_SIZE]);
-
-#endif

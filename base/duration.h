@@ -1,6 +1,5 @@
 /* Parses durations such as "250ms", "1.5s" and "1h30m". Thread-safe. */
-#ifndef KW_BASE_DURATION_H
-#define KW_BASE_DURATION_H
+#pragma once
 
 #include <stddef.h>
 
@@ -16,5 +15,3 @@ long long kw_duration_unit(const char *name);
  * number is invalid, because its meaning depends on the caller.
  */
 int kw_duration_parse(const char *text, size_t len, long long unit_us, long long *value);
-
-#endif

@@ -2,8 +2,7 @@
  * Error codes. Functions return 0 or a negative code from this table. After KW_ELINKLOST, KW_ETIMEOUT or KW_EINDOUBT
  * the node may have executed the command; after any other error it has not.
  */
-#ifndef KW_BASE_ERROR_H
-#define KW_BASE_ERROR_H
+#pragma once
 
 #include "base/base.h"
 
@@ -39,5 +38,3 @@ const char *kw_error_text(int code);
 
 /* Formats an explanation into the buffer `why` as snprintf() does, and returns `code`. */
 int kw_error_explain(int code, char *why, size_t why_size, const char *fmt, ...) KW_PRINTF(4, 5);
-
-#endif

@@ -11,8 +11,7 @@
  * The first pattern that matches a name applies. A stored name is outdated if no client's name leads to it: it lacks a
  * tag that its family adds, or has the tag of a deleted family. Immutable after creation, and thread-safe.
  */
-#ifndef KW_BASE_FAMILY_PATTERNS_H
-#define KW_BASE_FAMILY_PATTERNS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -141,5 +140,3 @@ enum kw_key_fate {
 /* With KW_KEY_MOVES, sets `*moved` to the new stored name. */
 enum kw_key_fate kw_patterns_fate(const struct kw_patterns *from, const struct kw_patterns *to, struct kw_arg stored,
                                   char *buffer, struct kw_arg *moved);
-
-#endif

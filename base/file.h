@@ -2,8 +2,7 @@
  * Blocking helpers that read and write whole files. Thread-safe. They retry after signals and partial transfers, and
  * return KW_EIO with errno set on failure. A relative path starts at the directory `dir_fd`, which may be AT_FDCWD.
  */
-#ifndef KW_BASE_FILE_H
-#define KW_BASE_FILE_H
+#pragma once
 
 #include <fcntl.h>
 #include <stdbool.h>
@@ -46,5 +45,3 @@ struct kw_file_options {
  * the new version is already in place if only the final sync of the directory fails.
  */
 int kw_file_replace(int dir_fd, const char *path, const void *data, size_t len, const struct kw_file_options *options);
-
-#endif

@@ -2,8 +2,7 @@
  * Glob patterns as Redis matches them (KEYS, PSUBSCRIBE, CONFIG GET): `*`, `?`, `[abc]`, `[^a-z]`, and `\` before a
  * literal character. Allocates nothing and cannot fail. Thread-safe.
  */
-#ifndef KW_BASE_GLOB_H
-#define KW_BASE_GLOB_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -14,5 +13,3 @@
  * the empty text. Matching takes up to pattern_len * text_len steps, so callers must bound both lengths.
  */
 bool kw_glob_match(const char *pattern, size_t pattern_len, const char *text, size_t text_len, bool nocase);
-
-#endif

@@ -1,6 +1,5 @@
 /* Non-cryptographic hashes. Thread-safe. See digest.h for cryptographic ones. */
-#ifndef KW_BASE_HASH_H
-#define KW_BASE_HASH_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -32,5 +31,3 @@ static inline uint32_t kw_fnv1a_text(uint32_t hash, const char *text) {
  * against forgery.
  */
 uint32_t kw_crc32(uint32_t crc, const void *data, size_t len);
-
-#endif

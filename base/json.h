@@ -3,8 +3,7 @@
  * Jansson would reject. Jansson allocates through base/alloc.h, so running out of memory aborts the process instead of
  * returning NULL. Thread-safe, but a value belongs to one thread at a time.
  */
-#ifndef KW_BASE_JSON_H
-#define KW_BASE_JSON_H
+#pragma once
 
 #include <jansson.h>
 
@@ -31,5 +30,3 @@ void kw_json_set_bytes(json_t *object, const char *key, size_t key_len, json_t *
  * null.
  */
 void kw_json_append(struct kw_str *out, json_t *value);
-
-#endif

@@ -3,8 +3,7 @@
  * write(2). Per-request code must use kw_log_limited at notice level or above. Report persistent problems through
  * warning.h. An unwritable log never blocks or kills the process: lines are dropped, and their count is logged later.
  */
-#ifndef KW_BASE_LOG_H
-#define KW_BASE_LOG_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -64,5 +63,3 @@ struct kw_log_limit {
 };
 
 void kw_log_limited(struct kw_log_limit *limit, enum kw_log_level level, const char *fmt, ...) KW_PRINTF(3, 4);
-
-#endif

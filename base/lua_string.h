@@ -1,6 +1,5 @@
 /* Quotes data for generated Lua code. Thread-safe. */
-#ifndef KW_BASE_LUA_STRING_H
-#define KW_BASE_LUA_STRING_H
+#pragma once
 
 #include "base/str.h"
 
@@ -17,5 +16,3 @@ static inline void kw_lua_append_string(struct kw_str *out, const char *text, si
     }
     kw_str_append(out, "'", 1);
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* The version of the interface between keyway.so and the other programs, which treat any other as a missing module. */
-#ifndef KW_BASE_MODULE_VERSION_H
-#define KW_BASE_MODULE_VERSION_H
+#pragma once
 
 /*
  * Shown by MODULE LIST. Increase it only if the commands or the rules of the filter change incompatibly. For a rolling
@@ -16,5 +15,3 @@
 
 /* The words by which proxies and tools recognize the rejections of a fenced primary. */
 #define KW_NO_LEASE "this primary has no lease"
-
-#endif

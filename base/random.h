@@ -3,8 +3,7 @@
  * the kernel's generator is ready. They abort the process if it is unavailable, because IDs and secrets have no safe
  * fallback. Each call is a system call, so keep them off the request path.
  */
-#ifndef KW_BASE_RANDOM_H
-#define KW_BASE_RANDOM_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -14,5 +13,3 @@ uint64_t kw_random_u64(void);
 
 /* Fills a buffer of `size` bytes, at least one, with `size` - 1 lowercase hexadecimal digits and a NUL. */
 void kw_random_hex(char *out, size_t size);
-
-#endif

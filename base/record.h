@@ -2,8 +2,7 @@
  * A record is a list of field names and values, which passes state to another process. A field may repeat, and a flag
  * is present or absent. A reader ignores the fields that it does not know. Any thread.
  */
-#ifndef KW_BASE_RECORD_H
-#define KW_BASE_RECORD_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -30,5 +29,3 @@ const struct kw_arg *kw_record_next(struct kw_record *rest, const char *field);
 const struct kw_arg *kw_record_find(struct kw_record record, const char *field);
 /* Returns 0 if the field is missing or invalid. */
 uint64_t kw_record_number(struct kw_record record, const char *field);
-
-#endif

@@ -2,8 +2,7 @@
  * Identifies secrets for redaction: directives (of Keyway, a node or a module) by name, and command arguments by
  * position. All code that displays either must check here first. Thread-safe.
  */
-#ifndef KW_BASE_SECRET_H
-#define KW_BASE_SECRET_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -34,5 +33,3 @@ size_t kw_secret_error_len(const char *text, size_t len);
  * user:password@host. The text does not grow. Use it on messages that quote what a user has typed.
  */
 void kw_secret_mask_urls(char *text);
-
-#endif

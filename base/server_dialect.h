@@ -2,8 +2,7 @@
  * The dialect of the shards: how their brand and version differ from Redis 7.0 in the requests that the proxy parses or
  * rejects itself. There is one dialect per process. It is that of Redis 7.0 until kw_dialect_select() is called.
  */
-#ifndef KW_BASE_SERVER_DIALECT_H
-#define KW_BASE_SERVER_DIALECT_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -36,5 +35,3 @@ bool kw_dialect_has(enum kw_dialect_feature feature);
     (kw_dialect_has(KW_DIALECT_SHORT_NOSCRIPT) ? before "NOSCRIPT No matching script." after                           \
                                                : before "NOSCRIPT No matching script. Please use EVAL." after)
 #define KW_NOSCRIPT_ERROR KW_NOSCRIPT_BETWEEN("", "")
-
-#endif

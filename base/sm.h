@@ -10,8 +10,7 @@
  *
  *   KW_SM_MOVE(&door_sm, door, state, OPEN);
  */
-#ifndef KW_BASE_SM_H
-#define KW_BASE_SM_H
+#pragma once
 
 #include "base/base.h"
 
@@ -40,5 +39,3 @@ static inline void kw_sm_check(const struct kw_sm *sm, const void *object) {
  */
 #define KW_SM_MOVE(sm, object, field, to)                                                                              \
     (KW_ASSERT(kw_sm_allows(sm, (object)->field, to)), (object)->field = (to), kw_sm_check(sm, object))
-
-#endif

@@ -2,8 +2,7 @@
  * A growable, NUL-terminated byte string for locally generated replies and reports; not for the data path. Appending
  * aborts if memory runs out, so bound the input.
  */
-#ifndef KW_BASE_STR_H
-#define KW_BASE_STR_H
+#pragma once
 
 #include <stdarg.h>
 #include <stddef.h>
@@ -50,5 +49,3 @@ void kw_str_resp_null_array(struct kw_str *str, int resp); /* RESP2: a nil array
 void kw_str_resp_double(struct kw_str *str, int resp, double value);
 /* Appends human-readable text (INFO, CLIENT LIST), as a "txt" verbatim string in RESP3. */
 void kw_str_resp_verbatim(struct kw_str *str, int resp, const void *bytes, size_t len);
-
-#endif

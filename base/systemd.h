@@ -2,8 +2,7 @@
  * Reports the process state to systemd (Type=notify) with the sd_notify(3) protocol: a datagram to $NOTIFY_SOCKET. Does
  * nothing if that variable is unset.
  */
-#ifndef KW_BASE_SYSTEMD_H
-#define KW_BASE_SYSTEMD_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -12,5 +11,3 @@ void kw_systemd_notify(const char *state);
 
 /* Suppresses or resumes the notifications, while another process is the main process of the service. Main thread. */
 void kw_systemd_mute(bool muted);
-
-#endif

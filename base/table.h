@@ -2,8 +2,7 @@
  * An intrusive hash table with separate chaining and binary-safe keys. It allocates only the bucket array, which
  * doubles as the table fills. Not thread-safe.
  */
-#ifndef KW_BASE_TABLE_H
-#define KW_BASE_TABLE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -41,5 +40,3 @@ struct kw_table_node *kw_table_next(const struct kw_table *table, const struct k
 
 /* Frees the buckets. The nodes belong to the caller. */
 void kw_table_deinit(struct kw_table *table);
-
-#endif

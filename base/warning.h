@@ -8,8 +8,7 @@
  *
  * Thread-safe. Each call takes a lock, so report per-request events in batches.
  */
-#ifndef KW_BASE_WARNING_H
-#define KW_BASE_WARNING_H
+#pragma once
 
 #include <stdint.h>
 
@@ -33,5 +32,3 @@ uint64_t kw_warning_clear(const char *subject);
 
 /* Logs problems as resolved after ten seconds without an occurrence. Call it about once per second. */
 void kw_warning_tick(void);
-
-#endif

@@ -2,8 +2,7 @@
  * Inspects hiredis replies whose shape is not trusted, and the text of INFO. Every function accepts a NULL reply. A
  * missing or mistyped value reads as the fallback, and results are borrowed from the reply. Thread-safe.
  */
-#ifndef KW_CLUSTER_REDIS_REPLY_H
-#define KW_CLUSTER_REDIS_REPLY_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 
@@ -75,5 +74,3 @@ bool kw_redis_info_is(const char *info, const char *name, const char *value);
 long long kw_redis_info_number(const char *info, const char *name);
 const char *kw_redis_info_text(const char *info, const char *name, char *out, size_t size); /* returns `out` */
 unsigned long long kw_redis_info_keys(const char *info); /* in database 0, the only one in a cluster */
-
-#endif

@@ -1,6 +1,5 @@
 /* What `keyway-cli backup` and `restore` record in the `families` table of the metadata service. */
-#ifndef KW_CLUSTER_RESTORE_H
-#define KW_CLUSTER_RESTORE_H
+#pragma once
 
 /* The ID of the backup that is being restored. It exists while the shards have partial data. */
 #define KW_RESTORE_KEY "restore"
@@ -8,5 +7,3 @@
 #define KW_RESTORED_KEY "restored"
 /* When the last complete backup was taken, in Unix seconds. */
 #define KW_BACKUP_TIME_KEY "backup-time"
-
-#endif

@@ -1,6 +1,5 @@
 /* Maps keys to the 16384 Redis Cluster hash slots. Thread-safe. */
-#ifndef KW_CLUSTER_SLOT_H
-#define KW_CLUSTER_SLOT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -36,5 +35,3 @@ static inline bool kw_slot_has_tag(const char *key, size_t len) {
     kw_slot_hash_tag(key, len, &tag, &tag_len);
     return tag_len != len;
 }
-
-#endif

@@ -2,8 +2,7 @@
  * The keyway-meta process: one event loop that runs the Raft node, the client API and the leader's tasks, and handles
  * signals and shutdown.
  */
-#ifndef KW_META_SERVER_H
-#define KW_META_SERVER_H
+#pragma once
 
 #include "base/config/config.h"
 
@@ -20,5 +19,3 @@ bool kw_meta_server_check(struct kw_config *cfg, struct kw_meta_settings *settin
 
 /* The NULL-terminated feature list for kw_api_open(). */
 extern const struct kw_api_feature *const kw_meta_features[];
-
-#endif

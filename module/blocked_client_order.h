@@ -1,6 +1,5 @@
 /* The order of the clients that wait in a proxy. A ticket identifies one of them among those of all proxies. */
-#ifndef KW_MODULE_BLOCKED_CLIENT_ORDER_H
-#define KW_MODULE_BLOCKED_CLIENT_ORDER_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -19,5 +18,3 @@ void kw_queues_expire_versions(bool all);
  * element that has been pushed to the list since.
  */
 bool kw_queues_admit_call(kw_list *argv);
-
-#endif

@@ -1,6 +1,5 @@
 /* The key families that the metadata leader has stored on this node, and the move of keys when they change. */
-#ifndef KW_MODULE_FAMILIES_H
-#define KW_MODULE_FAMILIES_H
+#pragma once
 
 #include "base/family_patterns.h"
 #include "module/lib/arena.h"
@@ -27,5 +26,3 @@ const struct kw_patterns *kw_families_patterns(void);
 kw_text kw_families_update(kw_arena *arena, kw_text key);
 /* Updates the outdated names in a script's call. Returns true to reject the command, and then may set `*slot`. */
 bool kw_families_filter(rm_command *command, int *slot);
-
-#endif

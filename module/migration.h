@@ -1,6 +1,5 @@
 /* Guards slot migrations. */
-#ifndef KW_MODULE_MIGRATION_H
-#define KW_MODULE_MIGRATION_H
+#pragma once
 
 #include "module/server/api.h"
 
@@ -26,5 +25,3 @@ void kw_imports_revoke(void);
 /* Returns true if it has rewritten a SELECT with a ticket. A valid one selects database 0, and any other disconnects.
  */
 bool kw_imports_filter_select(rm_command *command);
-
-#endif

@@ -6,8 +6,7 @@
  *   *FAMILIES   These families apply. base/family_patterns.h describes their encoding.
  *   @           The families that the node stores apply (families.h).
  */
-#ifndef KW_MODULE_SCRIPT_KEY_NAMES_H
-#define KW_MODULE_SCRIPT_KEY_NAMES_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -20,5 +19,3 @@
 bool kw_script_keys_rename(rm_command *command, kw_text rule);
 /* KW.COLLISION name [argument ...], which replaces a script's call that uses the stored name of a family's key. */
 rm_command_fn kw_collision_command;
-
-#endif

@@ -1,6 +1,5 @@
 /* Guards against settings that lose data when the server starts. */
-#ifndef KW_MODULE_STARTUP_SETTINGS_CHECK_H
-#define KW_MODULE_STARTUP_SETTINGS_CHECK_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -9,5 +8,3 @@ void kw_startup_init(void);
 void kw_startup_allow_replay(void);
 /* Returns true if a restart would undo a change of 'appendonly'. Reads the configuration file while that is so. */
 bool kw_startup_aof_is_unsaved(void);
-
-#endif

@@ -1,6 +1,5 @@
 /* The pub/sub subscribers behind the proxies. */
-#ifndef KW_MODULE_SUBSCRIBER_COUNTS_H
-#define KW_MODULE_SUBSCRIBER_COUNTS_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -20,5 +19,3 @@ bool kw_channels_may_hold(void);
 /* Sends a message to its carriers in the slot. Returns the number of clients, or -1 if it must be sent again later. */
 long long kw_channels_publish(rm_context *context, int slot, kw_text channel, kw_text message);
 void kw_channels_print_info(rm_info_context *info);
-
-#endif

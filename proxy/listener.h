@@ -2,8 +2,7 @@
  * The listening sockets. The main thread accepts connections and hands the descriptors to workers. A client over the
  * limit gets Redis's error and is closed.
  */
-#ifndef KW_PROXY_LISTENER_H
-#define KW_PROXY_LISTENER_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -46,5 +45,3 @@ int kw_listener_check(const struct kw_settings *settings);
  * Returns 0 or KW_EINVALID.
  */
 int kw_listener_predict(const struct kw_settings *settings, long long metrics_port);
-
-#endif

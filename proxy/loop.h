@@ -1,6 +1,5 @@
 /* A worker's thread and event loop: startup, shutdown, and messages from the main thread. */
-#ifndef KW_PROXY_LOOP_H
-#define KW_PROXY_LOOP_H
+#pragma once
 
 struct kw_origin;
 struct kw_server;
@@ -20,5 +19,3 @@ void kw_worker_post_topology(struct kw_worker *worker, struct kw_topology *topol
 
 /* Checks the final drain (drain/drain.h) now instead of on the next tick. A kw_thread_fn that ignores `ctx`. */
 void kw_worker_exit_if_drained(struct kw_worker *worker, void *ctx);
-
-#endif

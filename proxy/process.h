@@ -1,6 +1,5 @@
 /* The main thread: settings, workers, listeners, discovery and signals. Workers see only its struct kw_server. */
-#ifndef KW_PROXY_PROCESS_H
-#define KW_PROXY_PROCESS_H
+#pragma once
 
 #include "base/config/config.h"
 #include "proxy/settings/settings.h"
@@ -15,5 +14,3 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
 
 /* Runs the startup checks that need neither the ports nor other servers. Returns false after printing an error. */
 bool kw_process_check(const struct kw_config *cfg, const struct kw_settings *settings);
-
-#endif

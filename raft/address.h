@@ -2,8 +2,7 @@
  * The address of a metadata node: host, client port (RESP) and Raft port. The text form is "host:port[:raftport]", with
  * IPv6 hosts in brackets. The Raft port defaults to the client port + 10000. No I/O; thread-safe.
  */
-#ifndef KW_RAFT_ADDRESS_H
-#define KW_RAFT_ADDRESS_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -30,5 +29,3 @@ void kw_raft_address_print(const struct kw_raft_address *address, char out[KW_RA
  * which includes duplicate IDs and addresses.
  */
 int kw_raft_peers_parse(struct kw_raft_peer out[KW_RAFT_PEERS_MAX], const char *text, char *why, size_t why_size);
-
-#endif

@@ -2,8 +2,7 @@
  * The data directory of a metadata node. Verifies its identity and log before libraft opens it, and monitors write
  * latency and free space at run time. Unless noted otherwise, these functions block and are meant for startup.
  */
-#ifndef KW_RAFT_DISK_H
-#define KW_RAFT_DISK_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -65,5 +64,3 @@ uint64_t kw_disk_free_bytes(const struct kw_disk *disk);
  */
 int kw_disk_watch(struct kw_disk *disk, unsigned limit_ms);
 void kw_disk_append(struct kw_disk *disk, bool started);
-
-#endif

@@ -3,8 +3,7 @@
  *
  * A function that can reject the directory takes `why`, where it writes the problem, its location and the fix.
  */
-#ifndef KW_RAFT_DISK_INTERNAL_H
-#define KW_RAFT_DISK_INTERNAL_H
+#pragma once
 
 #include <pthread.h>
 #include <stdbool.h>
@@ -145,5 +144,3 @@ int kw_disk_error_io(const struct kw_disk_why *why, const char *verb, const char
 /* Reports corruption at byte `at` of `file`, with advice to rejoin under a new ID. Returns KW_EPROTOCOL. */
 int kw_disk_error_corrupt(const struct kw_disk_why *why, const char *file, uint64_t at, const char *fmt, ...)
     KW_PRINTF(4, 5);
-
-#endif

@@ -24,8 +24,7 @@
  * The handshake does not encrypt or authenticate later traffic. Without TLS, an on-path attacker can hijack the
  * connection.
  */
-#ifndef KW_RAFT_HANDSHAKE_H
-#define KW_RAFT_HANDSHAKE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -131,5 +130,3 @@ size_t kw_handshake_input_buffer(struct kw_handshake *shake, unsigned char **at)
 enum kw_handshake_step kw_handshake_feed(struct kw_handshake *shake, size_t len);
 /* Takes the pending output and returns its length. The bytes are valid until the next call. */
 size_t kw_handshake_take_output(struct kw_handshake *shake, const unsigned char **bytes);
-
-#endif

@@ -12,8 +12,7 @@
  *   raft_init(options.raft, kw_guard_io(guard), ...);
  *   ... raft_close, and in its callback: raft_uv_close(kw_guard_io(guard)); kw_guard_free(guard);
  */
-#ifndef KW_RAFT_LIBRAFT_WORKAROUNDS_H
-#define KW_RAFT_LIBRAFT_WORKAROUNDS_H
+#pragma once
 
 #include <raft.h>
 #include <stdbool.h>
@@ -73,5 +72,3 @@ bool kw_guard_in_pre_vote(const struct raft *raft);
 
 /* Returns how many times the rule with this bit number was triggered. */
 unsigned long long kw_guard_count(const struct kw_guard *guard, unsigned rule_bit);
-
-#endif

@@ -10,8 +10,7 @@
  * block, so output that a caller flushes from its own prepare handle is not delayed. The process must ignore SIGPIPE,
  * because libraft can write to closed sockets.
  */
-#ifndef KW_RAFT_NODE_H
-#define KW_RAFT_NODE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -146,5 +145,3 @@ void kw_raft_node_loop_stats_reset(struct kw_raft_node *node);
 int kw_raft_node_add(struct kw_raft_node *node, const struct kw_raft_peer *peer, kw_raft_node_done *done, void *ctx);
 int kw_raft_node_remove(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx);
 int kw_raft_node_transfer(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx);
-
-#endif

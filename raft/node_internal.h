@@ -6,8 +6,7 @@
  *   node_elections.c the role, term and leader, and fast elections
  *   node_members.c   membership changes, leadership transfer and the format level
  */
-#ifndef KW_RAFT_NODE_INTERNAL_H
-#define KW_RAFT_NODE_INTERNAL_H
+#pragma once
 
 #include <raft.h>
 #include <raft/uv.h>
@@ -259,5 +258,3 @@ void kw_raft_node_hint_poll(struct kw_raft_node *node);
 void kw_raft_node_keepalive_all(struct kw_raft_node *node);
 /* Probes libraft's connection to a peer whose process exited or started. */
 void kw_raft_node_keepalive_peer(struct kw_raft_node *node, uint64_t id);
-
-#endif

@@ -3,8 +3,7 @@
  * of records. The node never looks inside records, results, entries or snapshots. All functions run on the loop thread,
  * except where noted.
  */
-#ifndef KW_RAFT_STATE_MACHINE_H
-#define KW_RAFT_STATE_MACHINE_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -49,5 +48,3 @@ struct kw_raft_state_machine {
     unsigned (*active_level)(const void *state);
     const struct kw_record *(*level_record)(unsigned level); /* activates a level; valid until the next call */
 };
-
-#endif

@@ -9,8 +9,7 @@
  * The same listener accepts crash hint connections (crash_detection.c). Runs on the loop thread. Callbacks never run
  * inline.
  */
-#ifndef KW_RAFT_TRANSPORT_H
-#define KW_RAFT_TRANSPORT_H
+#pragma once
 
 #include <raft.h>
 #include <raft/uv.h>
@@ -85,5 +84,3 @@ struct kw_raft_transport_stats {
     uint64_t unchecked;         /* accepted, but not filtered because libraft reads differently */
 };
 void kw_raft_transport_stats(const struct kw_raft_transport *transport, struct kw_raft_transport_stats *out);
-
-#endif

@@ -7,8 +7,7 @@
  *
  * No I/O, except for kw_filter_watch.
  */
-#ifndef KW_RAFT_TRANSPORT_FILTER_H
-#define KW_RAFT_TRANSPORT_FILTER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -51,5 +50,3 @@ struct kw_filtered {
  * counter must outlive the connection.
  */
 void kw_filter_watch(struct kw_filtered *stream, uint64_t peer_id, uint64_t *unchecked);
-
-#endif

@@ -1,6 +1,5 @@
 /* Declarations shared by transport.c and crash_detection.c. */
-#ifndef KW_RAFT_TRANSPORT_INTERNAL_H
-#define KW_RAFT_TRANSPORT_INTERNAL_H
+#pragma once
 
 #include <stdbool.h>
 #include <sys/queue.h>
@@ -66,5 +65,3 @@ struct kw_raft_transport {
 
 /* Releases one reference in `objects`. The last one completes a pending close. */
 void kw_transport_unref(struct kw_raft_transport *transport);
-
-#endif

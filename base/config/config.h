@@ -6,8 +6,7 @@
  * A program calls kw_config_new (defaults), kw_config_load_args (file, then command line; the later source wins)
  * and kw_config_bind at startup, kw_config_set at run time, and kw_config_free at exit. Main thread only.
  */
-#ifndef KW_BASE_CONFIG_CONFIG_H
-#define KW_BASE_CONFIG_CONFIG_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -248,5 +247,3 @@ struct kw_config_topic {
 
 /* Prints one paragraph for each directive, for --help. */
 void kw_config_help(const struct kw_config *cfg, FILE *to);
-
-#endif

@@ -2,8 +2,7 @@
  * Declarations private to the configuration engine. A parsed value is held in a struct kw_config_value and stored by
  * swapping it with the settings field, which keeps the old value for rollback.
  */
-#ifndef KW_BASE_CONFIG_INTERNAL_H
-#define KW_BASE_CONFIG_INTERNAL_H
+#pragma once
 
 #include "base/base.h"
 #include "base/config/config.h"
@@ -136,5 +135,3 @@ int kw_config_load_text_at(struct kw_config *cfg, const char *source, const char
 
 /* Returns the other name of a row with KW_CONFIG_SHORT_NAME, or else NULL. */
 const char *kw_config_short_name(const struct kw_config_row *row);
-
-#endif

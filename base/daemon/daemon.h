@@ -1,6 +1,5 @@
 /* Process setup shared by keyway-proxy and keyway-meta: help options, logging, signals, PID file. Main thread only. */
-#ifndef KW_BASE_DAEMON_DAEMON_H
-#define KW_BASE_DAEMON_DAEMON_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -46,5 +45,3 @@ void kw_daemon_signals_close(struct kw_daemon_signals *signals);
 void kw_pidfile_write(const char *path);
 /* Removes the file, unless it has the ID of another process that started while this one was exiting. */
 void kw_pidfile_remove(const char *path);
-
-#endif

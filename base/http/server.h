@@ -4,8 +4,7 @@
  *
  * The parser reads the head of an untrusted request (RFC 9112), and never a body. It does no I/O, and is thread-safe.
  */
-#ifndef KW_BASE_HTTP_SERVER_H
-#define KW_BASE_HTTP_SERVER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -89,5 +88,3 @@ void kw_http_respond(struct kw_http_exchange *exchange, enum kw_http_status stat
                      size_t len);
 /* Responds with one line of plain text, or with the reason phrase if `line` is NULL. */
 void kw_http_respond_text(struct kw_http_exchange *exchange, enum kw_http_status status, const char *line);
-
-#endif

@@ -2,8 +2,7 @@
  * Writes Prometheus metrics in OpenMetrics 1.0 or the older 0.0.4 text format. Begin a family, then write each sample's
  * labels followed by its value. Not thread-safe.
  */
-#ifndef KW_BASE_METRICS_EXPOSITION_H
-#define KW_BASE_METRICS_EXPOSITION_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -53,5 +52,3 @@ uint64_t kw_resident_bytes(void);
 
 /* Writes the metrics common to all Keyway processes. `started_s` is a Unix timestamp. */
 void kw_expose_process(struct kw_exposition *e, const char *program, uint64_t started_s);
-
-#endif

@@ -1,6 +1,5 @@
 /* A latency histogram with power-of-two buckets, for cheap recording. Zero-initialize it. Not thread-safe. */
-#ifndef KW_BASE_METRICS_HISTOGRAM_H
-#define KW_BASE_METRICS_HISTOGRAM_H
+#pragma once
 
 #include <stdint.h>
 
@@ -28,5 +27,3 @@ uint64_t kw_histogram_quantile_us(const struct kw_histogram *histogram, double q
  * above a power of two by up to a factor of two.
  */
 uint64_t kw_histogram_tail_quantile_us(const struct kw_histogram *histogram, double quantile);
-
-#endif

@@ -5,8 +5,7 @@
  *
  * Zero-initialize a sketch, and do not copy it. Not thread-safe.
  */
-#ifndef KW_BASE_METRICS_SKETCH_H
-#define KW_BASE_METRICS_SKETCH_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -39,5 +38,3 @@ struct kw_sketch {
 uint32_t kw_sketch_add(struct kw_sketch *sketch, const void *item, size_t len, uint8_t hash);
 /* Frees its memory and leaves it empty. */
 void kw_sketch_deinit(struct kw_sketch *sketch);
-
-#endif

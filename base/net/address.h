@@ -1,6 +1,5 @@
 /* Socket addresses as text. Thread-safe. */
-#ifndef KW_BASE_NET_ADDRESS_H
-#define KW_BASE_NET_ADDRESS_H
+#pragma once
 
 #include <netinet/in.h>
 #include <stdbool.h>
@@ -38,5 +37,3 @@ bool kw_host_is_loopback(const char *host);
 int kw_network_check(const char *text, char *why, size_t why_size);
 /* Returns true if the address is in any of the space-separated networks. */
 bool kw_networks_contain(const char *networks, const union kw_address *addr);
-
-#endif

@@ -2,8 +2,7 @@
  * Exponential backoff with jitter for reconnects. The jitter keeps processes that lost the same peer from reconnecting
  * at once. `random` is any number that differs between processes, such as the clock's microseconds.
  */
-#ifndef KW_BASE_NET_BACKOFF_H
-#define KW_BASE_NET_BACKOFF_H
+#pragma once
 
 #include <stdint.h>
 
@@ -28,5 +27,3 @@ static inline unsigned kw_backoff_next(struct kw_backoff *backoff, uint64_t rand
 static inline void kw_backoff_reset(struct kw_backoff *backoff) {
     backoff->ms = 0;
 }
-
-#endif

@@ -2,8 +2,7 @@
  * Opens the listening sockets for the `bind` directive. As in redis.conf, each entry is an address, a host name, `*`
  * (all IPv4 addresses) or `::*` (all IPv6 addresses). A leading `-` marks an address as optional.
  */
-#ifndef KW_BASE_NET_BIND_H
-#define KW_BASE_NET_BIND_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -35,5 +34,3 @@ int kw_bind_open(int fds[KW_BIND_MAX], const char *bind, unsigned port, int back
  * only if the socket uses that port.
  */
 bool kw_bind_listens_on(int fd, const char *host, unsigned port);
-
-#endif

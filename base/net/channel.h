@@ -2,8 +2,7 @@
  * Messages between two processes, over a connected Unix stream socket. A message is a command in RESP, as
  * base/resp/command_writer.h builds it, and may carry one file descriptor. A channel belongs to one thread.
  */
-#ifndef KW_BASE_NET_CHANNEL_H
-#define KW_BASE_NET_CHANNEL_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -48,5 +47,3 @@ void kw_channel_record(struct kw_channel *channel, int fd, const char *type, con
 bool kw_channel_flush(struct kw_channel *channel);
 /* Blocks until a message arrives, and returns it (borrowed), or NULL at the end. Call before kw_channel_start(). */
 struct kw_channel_message *kw_channel_wait(struct kw_channel *channel);
-
-#endif

@@ -2,8 +2,7 @@
  * Budgets file descriptors: one per client, plus a reserve for backend connections, files and the log. Clients must
  * never use the reserve, or the process would accept clients that it cannot serve.
  */
-#ifndef KW_BASE_NET_DESCRIPTORS_H
-#define KW_BASE_NET_DESCRIPTORS_H
+#pragma once
 
 #include <stddef.h>
 
@@ -35,5 +34,3 @@ void kw_descriptors_close_copy(int copy);
 
 /* Validates CONFIG SET maxclients. Returns 0, or KW_ELIMIT with Redis's error message in `why`. */
 int kw_descriptors_check(long long wanted, long long reserve, char *why, size_t why_size);
-
-#endif

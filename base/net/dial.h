@@ -3,8 +3,7 @@
  * descriptor to the caller, which wraps it in a stream (stream.h). A dial is a single attempt; the caller schedules
  * retries (backoff.h). Event loop thread only.
  */
-#ifndef KW_BASE_NET_DIAL_H
-#define KW_BASE_NET_DIAL_H
+#pragma once
 
 #include <stdbool.h>
 #include <sys/socket.h>
@@ -43,5 +42,3 @@ void kw_dial_cancel(struct kw_dial *dial);
 
 /* Changes the `keepalive_s` of a connected socket to a positive value. */
 void kw_dial_set_keepalive(int fd, unsigned idle_s);
-
-#endif

@@ -5,8 +5,7 @@
  * Another process may share any of these sockets. Never call shutdown() on one, and check
  * kw_listening_is_handed_over() before removing the file of a Unix socket.
  */
-#ifndef KW_BASE_NET_LISTENING_H
-#define KW_BASE_NET_LISTENING_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -46,5 +45,3 @@ int kw_unix_socket_open(const char *path, unsigned mode, int backlog, char *why,
 
 /* Removes the file, unless another process has taken the socket over. Call it before closing the socket. */
 void kw_unix_socket_remove(const char *path);
-
-#endif

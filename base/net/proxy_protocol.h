@@ -5,8 +5,7 @@
  * The parser does no I/O, and is thread-safe. The reader consumes exactly the header of an accepted connection, so that
  * TLS or any other protocol starts on the socket as usual. Only trusted peers are read from. Event loop thread only.
  */
-#ifndef KW_BASE_NET_PROXY_PROTOCOL_H
-#define KW_BASE_NET_PROXY_PROTOCOL_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -71,5 +70,3 @@ void kw_proxy_protocol_release(struct kw_proxy_protocol *reader, kw_proxy_protoc
 
 /* Closes the sockets that are still waiting, and frees the reader. No more callbacks run. */
 void kw_proxy_protocol_close(struct kw_proxy_protocol *reader);
-
-#endif

@@ -2,8 +2,7 @@
  * A connected stream that owns its socket and handles reads, writes and TLS. Embed it in the owning struct; callbacks
  * recover that with KW_CONTAINER_OF. Event loop thread only.
  */
-#ifndef KW_BASE_NET_STREAM_H
-#define KW_BASE_NET_STREAM_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -101,5 +100,3 @@ void kw_stream_notify_close(struct kw_stream *stream);
 /* Closes the stream and discards unsent output. Only `on_closed` runs afterward. */
 void kw_stream_close(struct kw_stream *stream);
 bool kw_stream_is_closing(const struct kw_stream *stream);
-
-#endif

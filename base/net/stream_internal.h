@@ -1,6 +1,5 @@
 /* The interface between a stream's socket layer (stream.c) and its TLS layer (stream_tls.c). */
-#ifndef KW_BASE_NET_STREAM_INTERNAL_H
-#define KW_BASE_NET_STREAM_INTERNAL_H
+#pragma once
 
 #include "base/net/stream.h"
 
@@ -18,5 +17,3 @@ int kw_stream_tls_flush(struct kw_stream_tls *tls, struct kw_outq *out, struct k
 bool kw_stream_tls_at_eof(struct kw_stream_tls *tls);
 /* The layer frees itself in a later loop iteration. */
 void kw_stream_tls_close(struct kw_stream_tls *tls);
-
-#endif

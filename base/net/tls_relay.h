@@ -6,8 +6,7 @@
  *
  * Event loop thread only; the library may run on another thread.
  */
-#ifndef KW_BASE_NET_TLS_RELAY_H
-#define KW_BASE_NET_TLS_RELAY_H
+#pragma once
 
 #include <uv.h>
 
@@ -23,5 +22,3 @@ typedef void kw_relay_failed_fn(const char *host, const char *why);
  * a libuv error, after which the caller must close `fd`.
  */
 int kw_relay_start(uv_loop_t *loop, int fd, enum kw_tls_role role, const char *host, kw_relay_failed_fn *failed);
-
-#endif

@@ -13,8 +13,7 @@
  *
  * Any other conversion fails an assertion. Each function appends to `out`, so consecutive calls build a pipeline.
  */
-#ifndef KW_BASE_RESP_COMMAND_WRITER_H
-#define KW_BASE_RESP_COMMAND_WRITER_H
+#pragma once
 
 #include <limits.h>
 #include <stdarg.h>
@@ -46,5 +45,3 @@ void kw_resp_command_argv(struct kw_str *out, const struct kw_arg *argv, size_t 
 
 /* Appends each of `argv` as a bulk string, without an array header. The arguments must be contiguous. */
 void kw_resp_args(struct kw_str *out, const struct kw_arg *argv, size_t argc);
-
-#endif

@@ -1,6 +1,5 @@
 /* Reads the header line of a RESP array or bulk string, for the fast paths of the request parser and reply scanner. */
-#ifndef KW_BASE_RESP_HEADER_H
-#define KW_BASE_RESP_HEADER_H
+#pragma once
 
 #include <endian.h>
 #include <stdint.h>
@@ -48,5 +47,3 @@ static KW_INLINE bool kw_resp_take_header(const char **at, const char *end, char
     *at = next + 2;
     return true;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Converts RESP to JSON. Thread-safe. */
-#ifndef KW_BASE_RESP_JSON_H
-#define KW_BASE_RESP_JSON_H
+#pragma once
 
 #include "base/json.h"
 
@@ -9,5 +8,3 @@
  * if the input is empty, contains an error, is malformed, or is nested too deeply.
  */
 void kw_json_append_resp(struct kw_str *out, const char *resp, size_t len);
-
-#endif

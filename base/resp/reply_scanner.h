@@ -2,8 +2,7 @@
  * Finds the end of a RESP2 or RESP3 reply. The scanner is incremental, buffers nothing, and does not parse values. See
  * RESP3.md at https://github.com/redis/redis-specifications.
  */
-#ifndef KW_BASE_RESP_REPLY_SCANNER_H
-#define KW_BASE_RESP_REPLY_SCANNER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -32,5 +31,3 @@ enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, 
 
 /* If the next reply is an array, treats its header and each element as separate replies. Call it while idle. */
 void kw_reply_scan_unwrap(struct kw_reply_scan *scan);
-
-#endif

@@ -6,8 +6,7 @@
  * of `big_min` bytes or more are excluded: the parser stops after the header and returns KW_REQUEST_BIG. The caller
  * consumes the payload itself and resumes at the CRLF that follows it.
  */
-#ifndef KW_BASE_RESP_REQUEST_PARSER_H
-#define KW_BASE_RESP_REQUEST_PARSER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -78,5 +77,3 @@ bool kw_request_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_
  * is left.
  */
 size_t kw_request_next_argv(struct kw_arg *rest, struct kw_arg **argv);
-
-#endif

@@ -4,8 +4,7 @@
  * The cursor iterates element by element. An aggregate's children follow its header. The reader expects a known shape.
  * After an unexpected or missing element, `failed` is set and every function returns an empty result.
  */
-#ifndef KW_BASE_RESP_VALUE_READER_H
-#define KW_BASE_RESP_VALUE_READER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -61,5 +60,3 @@ bool kw_resp_is_error(const char *reply, size_t len, const char *code);
 
 /* Returns the length of the first line of a reply, without CRLF, or `len` if the line is incomplete. */
 size_t kw_resp_line_len(const char *reply, size_t len);
-
-#endif

@@ -1,6 +1,5 @@
 /* The directives metrics-port, metrics-bind and metrics-tls. Both servers embed this struct in their settings. */
-#ifndef KW_BASE_STATUS_SETTINGS_H
-#define KW_BASE_STATUS_SETTINGS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -9,5 +8,3 @@ struct kw_site_settings {
     char *bind;     /* "" uses the program's `bind` */
     bool tls;
 };
-
-#endif

@@ -3,8 +3,7 @@
  * /healthz and /readyz. This module handles access control; the program supplies the content. See
  * docs/operate/monitoring.md. Event loop thread only.
  */
-#ifndef KW_BASE_STATUS_SITE_H
-#define KW_BASE_STATUS_SITE_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -68,5 +67,3 @@ void kw_site_close(struct kw_site *site);
 
 /* Returns the port that kw_site_open() must be able to open on the `bind` addresses, or 0 if it needs none of them. */
 long long kw_site_required_port(const struct kw_site_settings *settings, const struct kw_config *cfg, const char *bind);
-
-#endif

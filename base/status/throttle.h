@@ -5,8 +5,7 @@
  *
  * No I/O. Times are monotonic milliseconds. A zeroed struct is an empty throttle. Implemented in site.c.
  */
-#ifndef KW_BASE_STATUS_THROTTLE_H
-#define KW_BASE_STATUS_THROTTLE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -30,5 +29,3 @@ bool kw_throttle_allows(const struct kw_throttle *throttle, const struct sockadd
 
 /* Records a failed login. */
 void kw_throttle_record(struct kw_throttle *throttle, const struct sockaddr_storage *peer, uint64_t now_ms);
-
-#endif

@@ -2,8 +2,7 @@
  * The active TLS configuration. As in Redis there is one per process, and it is replaced atomically. A connection keeps
  * the configuration that it started with, so reloads do not affect clients. See base/net/stream.h for connections.
  */
-#ifndef KW_BASE_TLS_CERTIFICATES_H
-#define KW_BASE_TLS_CERTIFICATES_H
+#pragma once
 
 #include <openssl/types.h>
 #include <stdbool.h>
@@ -80,5 +79,3 @@ struct kw_tls_stats kw_tls_stats(void);
 
 /* Appends the statistics as INFO lines, if TLS is enabled. */
 void kw_tls_info(struct kw_str *out);
-
-#endif

@@ -1,6 +1,5 @@
 /* Builds OpenSSL contexts from the settings, and describes OpenSSL errors. Thread-safe. */
-#ifndef KW_BASE_TLS_CONTEXT_H
-#define KW_BASE_TLS_CONTEXT_H
+#pragma once
 
 #include <openssl/types.h>
 #include <stddef.h>
@@ -16,5 +15,3 @@ SSL_CTX *kw_tls_context_client(const struct kw_tls_settings *settings, char *why
 
 /* Returns a static description of this thread's last OpenSSL failure, and clears its error queue. */
 const char *kw_tls_reason(void);
-
-#endif

@@ -2,8 +2,7 @@
  * The TLS directives of redis.conf. Both servers embed this struct in their settings as `tls`, and include
  * settings_table.inc in their table. keyway-cli fills it from its options.
  */
-#ifndef KW_BASE_TLS_SETTINGS_H
-#define KW_BASE_TLS_SETTINGS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -25,5 +24,3 @@ struct kw_tls_settings {
     bool verify_host;
     char *protocols, *ciphers, *ciphersuites;
 };
-
-#endif

@@ -2,8 +2,7 @@
  * A load generator connection. It queues output, finds reply boundaries, and matches replies to requests in FIFO order.
  * It buffers only errors, unless the source inspects replies.
  */
-#ifndef KW_BENCH_LOAD_CONN_H
-#define KW_BENCH_LOAD_CONN_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -55,5 +54,3 @@ struct load_reply {
 
 /* Parses the next reply, or part of it, from `buf`. Exits the process on invalid RESP or an unsolicited reply. */
 void load_conn_parse(struct load_conn *conn, const char *buf, size_t len, struct load_reply *reply);
-
-#endif

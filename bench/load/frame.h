@@ -12,8 +12,7 @@
  *   __value__     --size bytes
  *   __sha__       the SHA-1 digest of load_script
  */
-#ifndef KW_BENCH_LOAD_FRAME_H
-#define KW_BENCH_LOAD_FRAME_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -99,5 +98,3 @@ void load_frame_append(const struct load_frame *frame, struct kw_outq *out, stru
 static inline size_t load_frame_bytes(const struct load_frame *frame) {
     return frame->text.len;
 }
-
-#endif

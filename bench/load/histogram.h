@@ -1,6 +1,5 @@
 /* A fixed-size latency histogram with a relative error below 1%. A zeroed struct is empty. No operation can fail. */
-#ifndef KW_BENCH_LOAD_HISTOGRAM_H
-#define KW_BENCH_LOAD_HISTOGRAM_H
+#pragma once
 
 #include <stdint.h>
 
@@ -16,5 +15,3 @@ void load_histogram_add(struct load_histogram *histogram, uint64_t value);
 
 /* Returns the upper bound of the bucket that holds `quantile` (0 to 1), or 0 if there are no samples. */
 uint64_t load_histogram_quantile(const struct load_histogram *histogram, double quantile);
-
-#endif

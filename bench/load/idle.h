@@ -1,10 +1,7 @@
 /* The idle workload: connections that send one request and then stay open. */
-#ifndef KW_BENCH_LOAD_IDLE_H
-#define KW_BENCH_LOAD_IDLE_H
+#pragma once
 
 #include "bench/load/run.h"
 
 /* Sends one request per client, prints `ready`, and waits for EOF on standard input. */
 void load_idle(struct load_run *run);
-
-#endif

@@ -1,6 +1,5 @@
 /* Helpers shared by the single-threaded load generators: fatal errors, the clock and random numbers. */
-#ifndef KW_BENCH_LOAD_H
-#define KW_BENCH_LOAD_H
+#pragma once
 
 #include <stdint.h>
 #include <time.h>
@@ -39,5 +38,3 @@ static inline uint64_t load_random(uint64_t *state) {
 static inline uint64_t load_random_below(uint64_t *state, uint64_t bound) {
     return ((load_random(state) >> 32) * bound) >> 32;
 }
-
-#endif

@@ -2,8 +2,7 @@
  * The servers under load: the targets, or in cluster mode the primaries from the first target's slot map. The map is
  * read once at startup, so MOVED counts as an ordinary error.
  */
-#ifndef KW_BENCH_LOAD_NODES_H
-#define KW_BENCH_LOAD_NODES_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 #include <stdbool.h>
@@ -38,5 +37,3 @@ unsigned load_nodes_for_key(const struct load_nodes *nodes, const char *key, siz
 redisContext *load_node_connect_blocking(const struct load_node *node);
 /* Opens a non-blocking socket with TCP_NODELAY for the load. Exits the process on failure. */
 int load_node_connect(const struct load_node *node);
-
-#endif

@@ -1,6 +1,5 @@
 /* The command-line options of bench_load. Invalid options exit the process with status 2. */
-#ifndef KW_BENCH_LOAD_OPTIONS_H
-#define KW_BENCH_LOAD_OPTIONS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -42,5 +41,3 @@ struct load_options {
 
 void load_options_parse(struct load_options *options, int argc, char **argv);
 void load_options_deinit(struct load_options *options);
-
-#endif

@@ -1,6 +1,5 @@
 /* Setup before a run: scripts, consumer groups and initial data. */
-#ifndef KW_BENCH_LOAD_PREPARE_H
-#define KW_BENCH_LOAD_PREPARE_H
+#pragma once
 
 #include "bench/load/frame.h"
 #include "bench/load/nodes.h"
@@ -11,5 +10,3 @@
  */
 void load_prepare(const struct load_options *options, const struct load_nodes *nodes, const struct load_value *value,
                   struct kw_pool *pool);
-
-#endif

@@ -1,6 +1,5 @@
 /* The JSON report and CPU time accounting. */
-#ifndef KW_BENCH_LOAD_REPORT_H
-#define KW_BENCH_LOAD_REPORT_H
+#pragma once
 
 #include "bench/load/run.h"
 
@@ -18,5 +17,3 @@ void load_cpu_read(struct load_cpu *cpu, const struct load_options *options);
  */
 void load_report_print(const struct load_options *options, const struct load_stats *stats,
                        const struct load_cpu *before, const struct load_histogram *deliveries);
-
-#endif

@@ -7,8 +7,7 @@
  * Open loop: request k is due k / rate seconds into the phase, on client k modulo the client count. A client with a
  * full pipeline delays the request, but latency is still measured from the due time. This avoids coordinated omission.
  */
-#ifndef KW_BENCH_LOAD_RUN_H
-#define KW_BENCH_LOAD_RUN_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -114,5 +113,3 @@ void load_request_part_done(struct load_run *run, struct load_client *client, ui
 
 /* Sends the client's next requests, if its pipeline allows. */
 void load_client_resume(struct load_run *run, struct load_client *client, uint64_t now);
-
-#endif

@@ -2,8 +2,7 @@
  * The request sources: a command list, a multi-key command split by slot, and stream consumers. Each source serves one
  * run. Free it with load_source_free().
  */
-#ifndef KW_BENCH_LOAD_SOURCES_H
-#define KW_BENCH_LOAD_SOURCES_H
+#pragma once
 
 #include "bench/load/run.h"
 
@@ -24,5 +23,3 @@ void load_stream_name(char name[32], uint64_t number);
 extern const char load_stream_group[];
 
 void load_source_free(struct load_source *source);
-
-#endif

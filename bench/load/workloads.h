@@ -2,8 +2,7 @@
  * Workload definitions. A command is a string of space-separated arguments, with the placeholders listed in frame.h. A
  * workload sends its commands round-robin.
  */
-#ifndef KW_BENCH_LOAD_WORKLOADS_H
-#define KW_BENCH_LOAD_WORKLOADS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -35,5 +34,3 @@ const struct load_workload *load_workload_next(const struct load_workload *workl
 
 /* The Lua rate limiter for workloads that set `script`. */
 extern const char load_script[];
-
-#endif

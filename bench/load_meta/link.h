@@ -3,8 +3,7 @@
  * into one write per loop iteration, and each reply carries the tag of its request. A lost connection calls `on_close`,
  * or exits the process if that callback is NULL.
  */
-#ifndef KW_BENCH_META_LINK_H
-#define KW_BENCH_META_LINK_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -77,5 +76,3 @@ void meta_link_flush(struct meta_link *link);
  * Waits up to `timeout_ns` for events, dispatches replies, and flushes output. Returns false if there were no events.
  */
 bool meta_poll(int epoll, uint64_t timeout_ns);
-
-#endif

@@ -1,6 +1,5 @@
 /* The command-line options of bench_meta. Invalid options exit the process with status 2. */
-#ifndef KW_BENCH_META_OPTIONS_H
-#define KW_BENCH_META_OPTIONS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -27,5 +26,3 @@ struct meta_options {
 
 void meta_options_parse(struct meta_options *options, int argc, char **argv);
 void meta_options_deinit(struct meta_options *options);
-
-#endif

@@ -2,8 +2,7 @@
  * The workloads of bench_meta. Each opens its connections, runs to completion, and prints one line of JSON. Any failure
  * exits the process.
  */
-#ifndef KW_BENCH_META_WORK_H
-#define KW_BENCH_META_WORK_H
+#pragma once
 
 #include "bench/load/histogram.h"
 #include "bench/load_meta/options.h"
@@ -24,5 +23,3 @@ void meta_links_close(struct meta_link *links, uint64_t count);
 
 /* Appends percentiles to a nonempty JSON object: ,"NAMEp50_us":1.0 ... */
 void meta_latency_append(struct kw_str *line, const char *name, const struct load_histogram *latency);
-
-#endif

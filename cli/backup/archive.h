@@ -2,8 +2,7 @@
  * A backup directory: one RDB file per shard, the metadata image, and manifest.json, which is written last and has the
  * size and SHA-256 of the other files. docs/operate/backup.md describes it for users. Main thread.
  */
-#ifndef KW_CLI_BACKUP_ARCHIVE_H
-#define KW_CLI_BACKUP_ARCHIVE_H
+#pragma once
 
 #include <stdint.h>
 
@@ -93,5 +92,3 @@ struct kw_progress {
 
 /* Prints at most one line per second and per percent, and none in the first second, so short steps stay silent. */
 void kw_progress_update(struct kw_progress *progress, uint64_t done_bytes, uint64_t total_bytes);
-
-#endif

@@ -1,6 +1,5 @@
 /* Downloads an RDB file from every primary, by requesting a full synchronization as a replica would. Main thread. */
-#ifndef KW_CLI_BACKUP_DOWNLOAD_H
-#define KW_CLI_BACKUP_DOWNLOAD_H
+#pragma once
 
 #include "cli/backup/primaries.h"
 
@@ -17,5 +16,3 @@ bool kw_download_start(struct kw_download *download, struct kw_backup_shards *sh
 
 /* Writes each file into the directory under its kw_archive_shard_file name, and syncs it to disk. */
 bool kw_download_finish(struct kw_download *download, int dir_fd);
-
-#endif

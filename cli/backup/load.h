@@ -1,6 +1,5 @@
 /* Turns a key of an RDB file into commands that create it on a node. Main thread. */
-#ifndef KW_CLI_BACKUP_LOAD_H
-#define KW_CLI_BACKUP_LOAD_H
+#pragma once
 
 #include "cli/backup/rdb.h"
 #include "cli/backup/sender.h"
@@ -10,5 +9,3 @@ void kw_load_key(struct kw_rdb *rdb, struct kw_sender *sender);
 
 /* Returns the 'proto-max-bulk-len' that the node needs for this key. */
 uint64_t kw_load_largest_bytes(const struct kw_rdb_entry *entry);
-
-#endif

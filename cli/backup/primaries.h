@@ -1,6 +1,5 @@
 /* Connections to the primaries of all shards, for commands that need the cluster to hold still. Main thread. */
-#ifndef KW_CLI_BACKUP_PRIMARIES_H
-#define KW_CLI_BACKUP_PRIMARIES_H
+#pragma once
 
 #include "cli/command/command.h"
 #include "cli/connect/redis_node.h"
@@ -78,5 +77,3 @@ bool kw_backup_node_is_idle(const char *info);
 
 /* Makes one attempt on open shards. Returns false after reporting an error or calling kw_backup_postpone. */
 bool kw_backup_pause_and_fork(struct kw_backup_shards *shards, struct kw_backup_pause *pause);
-
-#endif

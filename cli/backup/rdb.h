@@ -5,8 +5,7 @@
  * The file is untrusted. Errors are sticky: after the first one, `error` is set and every read returns zeros. Main
  * thread.
  */
-#ifndef KW_CLI_BACKUP_RDB_H
-#define KW_CLI_BACKUP_RDB_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -98,5 +97,3 @@ void kw_rdb_fail(struct kw_rdb *rdb, const char *format, ...) KW_PRINTF(2, 3);
  * Jones polynomial, reflected and not inverted.
  */
 uint64_t kw_crc64(uint64_t crc, const void *data, size_t len);
-
-#endif

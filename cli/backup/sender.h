@@ -3,8 +3,7 @@
  * A command may be larger than a batch. Errors are sticky: the first one is reported, and later calls do nothing. Main
  * thread.
  */
-#ifndef KW_CLI_BACKUP_SENDER_H
-#define KW_CLI_BACKUP_SENDER_H
+#pragma once
 
 #include "base/arg.h"
 #include "cli/backup/primaries.h"
@@ -34,5 +33,3 @@ void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key);
  * they do not, or after an error.
  */
 bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms);
-
-#endif

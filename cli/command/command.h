@@ -6,8 +6,7 @@
  * Every command accepts the cluster options, such as --proxy and --meta, without listing them. A command that acts on
  * one specific proxy sets `host` and `port` in its `check`.
  */
-#ifndef KW_CLI_COMMAND_COMMAND_H
-#define KW_CLI_COMMAND_COMMAND_H
+#pragma once
 
 #include <limits.h>
 
@@ -183,5 +182,3 @@ extern const struct kw_cli_command kw_cli_command_advice, kw_cli_command_attach,
     kw_cli_command_meta, kw_cli_command_node, kw_cli_command_ops, kw_cli_command_proxy, kw_cli_command_rebalance,
     kw_cli_command_reshard, kw_cli_command_restore, kw_cli_command_shard, kw_cli_command_slots, kw_cli_command_snapshot,
     kw_cli_command_status, kw_cli_command_top, kw_cli_command_transactions;
-
-#endif

@@ -2,8 +2,7 @@
  * Prints the --help pages of keyway-cli. A page combines its text from help_pages.c with the option table that the
  * command parses, so every option that a command accepts is listed. Main thread.
  */
-#ifndef KW_CLI_COMMAND_HELP_H
-#define KW_CLI_COMMAND_HELP_H
+#pragma once
 
 #include <stdio.h>
 
@@ -40,5 +39,3 @@ void kw_cli_help_row(FILE *out, const char *term, int column, const char *text);
 
 /* Prints the row for an option. `value` is NULL if the option takes none. */
 void kw_cli_help_option(FILE *out, const char *name, const char *value, const char *text);
-
-#endif

@@ -2,8 +2,7 @@
  * The attached cluster according to the metadata service, with lookups by the node names that users pass. Replies that
  * the lookups return are borrowed from the cluster. Main thread.
  */
-#ifndef KW_CLI_CONNECT_ATTACHED_CLUSTER_H
-#define KW_CLI_CONNECT_ATTACHED_CLUSTER_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 #include <stdbool.h>
@@ -72,5 +71,3 @@ struct kw_cli_info_shard {
 
 /* Reads the next shard, and advances *info past it. Returns false if there is none. */
 bool kw_cli_info_next_shard(const char **info, struct kw_cli_info_shard *shard);
-
-#endif

@@ -1,6 +1,5 @@
 /* The logins of keyway-cli, from the environment, at most one credentials file (options.h) and URLs. Main thread. */
-#ifndef KW_CLI_CONNECT_CREDENTIALS_H
-#define KW_CLI_CONNECT_CREDENTIALS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -33,5 +32,3 @@ void kw_cli_credentials_override(const char *proxy_password);
 
 /* Returns the credentials, which are all NULL before kw_cli_credentials_load. */
 const struct kw_cli_credentials *kw_cli_credentials(void);
-
-#endif

@@ -1,6 +1,5 @@
 /* Converts between the stored names of keys and those of the applications. Main thread. */
-#ifndef KW_CLI_CONNECT_KEY_NAMES_H
-#define KW_CLI_CONNECT_KEY_NAMES_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 
@@ -33,5 +32,3 @@ int kw_cli_naming_database(const struct kw_cli_naming *naming, struct kw_arg sto
 
 /* Appends the stored name for a key of database 0. Returns false if the families reject the name. */
 bool kw_cli_naming_store(const struct kw_families *families, struct kw_arg name, struct kw_str *out);
-
-#endif

@@ -2,8 +2,7 @@
  * Scans the keys that the nodes store. To limit the load on the nodes, a scan sleeps after each page in proportion to
  * the time that the page took. Main thread.
  */
-#ifndef KW_CLI_CONNECT_KEY_SCAN_H
-#define KW_CLI_CONNECT_KEY_SCAN_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 
@@ -35,5 +34,3 @@ struct kw_cli_key_scan {
  */
 unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
                                     const struct kw_cli_key_scan *scan);
-
-#endif

@@ -1,6 +1,5 @@
 /* Blocking connections to a Redis node, proxy or metadata node. Every operation has a timeout. Main thread. */
-#ifndef KW_CLI_CONNECT_LINK_H
-#define KW_CLI_CONNECT_LINK_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 #include <stdbool.h>
@@ -61,5 +60,3 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
 
 /* Returns the integer reply to `command`, or `fallback` for any other reply or none. */
 long long kw_cli_link_number(redisContext *link, const char *command, long long fallback);
-
-#endif

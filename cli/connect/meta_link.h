@@ -3,8 +3,7 @@
  * retries idempotent commands, all within one timeout per call. If only proxies are known, it asks one for the
  * metadata nodes, or sends its commands through the proxy. Main thread.
  */
-#ifndef KW_CLI_CONNECT_META_LINK_H
-#define KW_CLI_CONNECT_META_LINK_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 #include <stddef.h>
@@ -85,5 +84,3 @@ struct kw_cli_meta_view {
 
 /* Queries the node at `address` on a new connection. Each step waits for at most one second. */
 void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, const char *secret);
-
-#endif

@@ -2,8 +2,7 @@
  * Holds a connection to every Redis node of a cluster, for read-only commands that inspect all of them. Every operation
  * has a timeout. A node that fails to respond is disconnected and keeps its error. Main thread.
  */
-#ifndef KW_CLI_CONNECT_NODE_POOL_H
-#define KW_CLI_CONNECT_NODE_POOL_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 
@@ -76,5 +75,3 @@ void kw_cli_node_pool_append_redis_cli(const struct kw_cli_node_pool *pool, unsi
 void kw_cli_pool_node_flush(struct kw_cli_pool_node *node);
 /* Returns the next reply of a pipeline, which the caller frees, or NULL if the node is gone. */
 redisReply *kw_cli_pool_node_reply(struct kw_cli_pool_node *node);
-
-#endif

@@ -2,8 +2,7 @@
  * The connection options: addresses, logins and TLS. The command line overrides a credentials file that the user has
  * named, which overrides the environment, which overrides a file in a default location. Main thread.
  */
-#ifndef KW_CLI_CONNECT_OPTIONS_H
-#define KW_CLI_CONNECT_OPTIONS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -68,5 +67,3 @@ char *kw_conn_from_file(enum kw_conn_option option);
 char *kw_conn_getenv(const char *variable);
 /* Returns true if the file has a value that takes precedence over this one from the environment. */
 bool kw_conn_file_wins(enum kw_conn_option option, const char *from_environment);
-
-#endif

@@ -2,8 +2,7 @@
  * A connection to one Redis node. Functions report their errors with the node's address, and have a timeout. Main
  * thread.
  */
-#ifndef KW_CLI_CONNECT_REDIS_NODE_H
-#define KW_CLI_CONNECT_REDIS_NODE_H
+#pragma once
 
 #include <arpa/inet.h>
 #include <hiredis/hiredis.h>
@@ -97,5 +96,3 @@ void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const ch
  * configuration file. Returns false after reporting a failure.
  */
 bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node);
-
-#endif

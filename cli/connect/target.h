@@ -2,8 +2,7 @@
  * Selects the cluster that a command connects to, from the options, the environment, the credentials file or a local
  * cluster. Main thread.
  */
-#ifndef KW_CLI_CONNECT_TARGET_H
-#define KW_CLI_CONNECT_TARGET_H
+#pragma once
 
 #include <limits.h>
 #include <stdbool.h>
@@ -44,5 +43,3 @@ const char *kw_cli_address_format(char out[KW_CLI_ADDRESS_SIZE], const char *hos
 
 /* Reads the first line of a file into `secret`. Returns 0 or an error that was reported. */
 int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]);
-
-#endif

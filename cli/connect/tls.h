@@ -1,6 +1,5 @@
 /* TLS for every connection, as the connection options (options.h) configure it. Main thread. */
-#ifndef KW_CLI_CONNECT_TLS_H
-#define KW_CLI_CONNECT_TLS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -28,5 +27,3 @@ int kw_cli_tls_secure(int fd, enum kw_tls_peer peer, const char *host);
 
 /* Writes the TLS error since the last kw_cli_tls_secure to `out`. Returns false if there was none. */
 bool kw_cli_tls_failure(char *out, size_t size);
-
-#endif

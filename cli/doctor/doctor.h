@@ -2,8 +2,7 @@
  * Collects the findings of `keyway-cli doctor`. A finding has a fault, a subject and an optional command that fixes it.
  * doctor/output.c has the text for each fault, and prints one sentence per fault. Main thread.
  */
-#ifndef KW_CLI_DOCTOR_DOCTOR_H
-#define KW_CLI_DOCTOR_DOCTOR_H
+#pragma once
 
 #include <jansson.h>
 
@@ -112,5 +111,3 @@ void kw_cli_doctor_sort(struct kw_cli_doctor *doctor);
 unsigned kw_cli_doctor_count_problems(const struct kw_cli_doctor *doctor);
 void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, struct kw_str *out);
 json_t *kw_cli_doctor_json(const struct kw_cli_doctor *doctor); /* returns a new reference */
-
-#endif

@@ -5,8 +5,7 @@
  * Each key is a job that advances in rounds (copy.c). In a round, a job reads once from the source, and its handler
  * writes the reply to the target and prepares the next read. Main thread.
  */
-#ifndef KW_CLI_IMPORT_DATA_TYPES_H
-#define KW_CLI_IMPORT_DATA_TYPES_H
+#pragma once
 
 #include "base/str.h"
 #include "cli/import/job.h"
@@ -63,5 +62,3 @@ void kw_rebuild_stream_free(struct kw_rebuild_stream *stream); /* NULL is allowe
 
 /* Handles the reply to XINFO GROUPS. */
 kw_rebuild_handler kw_rebuild_group_counters;
-
-#endif

@@ -7,8 +7,7 @@
  * which is idempotent. So is a tracked key as soon as anything about it is in doubt. See
  * docs/decisions/0028-import-replay.md. Main thread.
  */
-#ifndef KW_CLI_IMPORT_JOB_H
-#define KW_CLI_IMPORT_JOB_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 #include <limits.h>
@@ -458,5 +457,3 @@ enum kw_import_checkpoint {
 
 /* Saves the job's position. No key may be in the middle of its copy. Does nothing if the job has failed. */
 void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkpoint kind);
-
-#endif

@@ -1,6 +1,5 @@
 /* Fetches and prints the cross-slot operations that the proxies have sampled. Main thread. */
-#ifndef KW_CLI_INSPECT_ADVICE_H
-#define KW_CLI_INSPECT_ADVICE_H
+#pragma once
 
 #include "cli/connect/node_pool.h"
 
@@ -13,5 +12,3 @@ void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out);
  * address `proxy`, unless that is NULL.
  */
 void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, unsigned width, struct kw_str *out);
-
-#endif

@@ -1,6 +1,5 @@
 /* Fetches the hot keys and hot slots that the proxies have sampled. Main thread. */
-#ifndef KW_CLI_INSPECT_HOT_SAMPLES_H
-#define KW_CLI_INSPECT_HOT_SAMPLES_H
+#pragma once
 
 #include "cli/connect/node_pool.h"
 
@@ -31,5 +30,3 @@ unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, cons
 void kw_cli_hot_fetch(struct kw_cli_hot *hot, struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand,
                       unsigned limit);
 void kw_cli_hot_deinit(struct kw_cli_hot *hot);
-
-#endif

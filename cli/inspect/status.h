@@ -1,6 +1,5 @@
 /* The status of a cluster according to the metadata service, in the parts that other commands show. Main thread. */
-#ifndef KW_CLI_INSPECT_STATUS_H
-#define KW_CLI_INSPECT_STATUS_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 #include <jansson.h>
@@ -42,5 +41,3 @@ void kw_cli_status_shards_print(const redisReply *shards, const redisReply *node
 /* Formats each shard's in-sync set, and what a crash of its primary would lose. */
 void kw_cli_status_exposure_print(const redisReply *shards, unsigned width, struct kw_str *out);
 void kw_cli_status_proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out);
-
-#endif

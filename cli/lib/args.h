@@ -2,8 +2,7 @@
  * Parses options from a table, which is also the source of the help. `--name value` and `--name=value` are equivalent.
  * Errors are reported on standard error, with a suggestion for a mistyped name. Main thread.
  */
-#ifndef KW_CLI_LIB_ARGS_H
-#define KW_CLI_LIB_ARGS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -58,5 +57,3 @@ bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64
  * Returns whichever of `best` (may be NULL) and `name` is closer to the mistyped `word`, or NULL if neither is close.
  */
 const char *kw_cli_args_closer(const char *word, const char *best, const char *name);
-
-#endif

@@ -2,8 +2,7 @@
  * --dry-run and Ctrl-C, for every command whose row in the command table has an `interrupted` text. Such a command runs
  * its checks, and calls kw_cli_change before each change. Main thread.
  */
-#ifndef KW_CLI_LIB_DRY_RUN_H
-#define KW_CLI_LIB_DRY_RUN_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -30,5 +29,3 @@ void kw_cli_on_interrupt(const char *fmt, ...) KW_PRINTF(1, 2);
  */
 void kw_cli_changes_begin(const char *interrupted, bool dry_run, bool json);
 void kw_cli_changes_end(bool succeeded);
-
-#endif

@@ -1,6 +1,5 @@
 /* Formats output as paragraphs, amounts, tables and JSON. Main thread. */
-#ifndef KW_CLI_LIB_FORMAT_H
-#define KW_CLI_LIB_FORMAT_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 
@@ -80,5 +79,3 @@ void kw_cli_json_print(json_t *value);
 
 /* Returns true once kw_cli_json_print has been called. */
 bool kw_cli_json_was_printed(void);
-
-#endif

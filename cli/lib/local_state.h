@@ -1,6 +1,5 @@
 /* The state of a local cluster: the file `local.state` in its directory, and the lock that guards it. Main thread. */
-#ifndef KW_CLI_LIB_LOCAL_STATE_H
-#define KW_CLI_LIB_LOCAL_STATE_H
+#pragma once
 
 #include <limits.h>
 #include <stdbool.h>
@@ -66,5 +65,3 @@ const char *kw_cli_local_meta_path(const struct kw_cli_local_state *state, unsig
  * process holds it (*holder is its PID, or 0 if unknown), or KW_EIO with errno set.
  */
 int kw_cli_local_lock(const char *dir, pid_t *holder);
-
-#endif

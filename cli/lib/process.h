@@ -1,8 +1,7 @@
 /*
  * Watches and signals processes. A process is identified by PID and start time, in case of PID reuse. Main thread.
  */
-#ifndef KW_CLI_LIB_PROCESS_H
-#define KW_CLI_LIB_PROCESS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -33,5 +32,3 @@ bool kw_process_wait_gone(const struct kw_process *process, uint64_t deadline_ms
 
 /* Sleeps between polls. A signal ends the sleep early. */
 void kw_process_pause_ms(unsigned ms);
-
-#endif

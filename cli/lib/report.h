@@ -1,6 +1,5 @@
 /* Error messages, progress messages and exit codes. Main thread. */
-#ifndef KW_CLI_LIB_REPORT_H
-#define KW_CLI_LIB_REPORT_H
+#pragma once
 
 #include "base/base.h"
 #include "base/str.h"
@@ -32,5 +31,3 @@ void kw_report_log_tail(const char *path);
 
 /* Writes `text` to standard output, flushes it, and frees the string. */
 void kw_cli_output(struct kw_str *text);
-
-#endif

@@ -2,8 +2,7 @@
  * Terminal output that refreshes until Ctrl-C, and signal handling for commands that must clean up or print partial
  * results. Main thread.
  */
-#ifndef KW_CLI_LIB_SCREEN_H
-#define KW_CLI_LIB_SCREEN_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -22,5 +21,3 @@ void kw_cli_screen_draw(const char *text);
 
 /* Returns the width of the terminal in columns (at least 80), or 0 if standard output is not a terminal. */
 unsigned kw_cli_screen_width(void);
-
-#endif

@@ -2,8 +2,7 @@
  * Accepts redis://[USER][:PASSWORD]@HOST[:PORT][/DB] and rediss:// wherever an address is expected. A URL is replaced
  * by HOST:PORT as soon as it is parsed, so no later message or file can reveal its password. Main thread.
  */
-#ifndef KW_CLI_LIB_URL_H
-#define KW_CLI_LIB_URL_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -32,5 +31,3 @@ struct kw_cli_url {
 const char *kw_cli_url_resolve(const char *text, enum kw_cli_server server);
 
 const struct kw_cli_url *kw_cli_url(enum kw_cli_server server);
-
-#endif

@@ -2,8 +2,7 @@
  * `keyway-cli local`: runs Redis nodes, metadata nodes and a proxy on this host, in one directory. Functions return 0,
  * or an error code after reporting it on standard error, unless noted otherwise. Main thread.
  */
-#ifndef KW_CLI_LOCAL_LOCAL_H
-#define KW_CLI_LOCAL_LOCAL_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 #include <limits.h>
@@ -184,5 +183,3 @@ int kw_cli_local_nodes_remove(const struct kw_cli_local_state *state);
 
 /* Stops all processes with SIGTERM, then SIGKILL. Saves the state, and prints how many there were. */
 int kw_cli_local_stop_all(struct kw_cli_local_state *state);
-
-#endif

@@ -2,8 +2,7 @@
  * Runs a command in its own process group, and stops that group by a deadline. A separate watchdog process enforces the
  * deadline, so it also holds while keyway-cli is blocked, stopped or killed. A process runs one job. Main thread.
  */
-#ifndef KW_CLI_LOCK_WATCHDOG_H
-#define KW_CLI_LOCK_WATCHDOG_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -35,5 +34,3 @@ bool kw_cli_job_was_stopped(void);
  * signal.
  */
 bool kw_cli_job_wait(uint64_t until_ms, int *status);
-
-#endif

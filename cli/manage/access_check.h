@@ -1,6 +1,5 @@
 /* Checks the access of the metadata nodes to Redis nodes. Main thread. */
-#ifndef KW_CLI_MANAGE_ACCESS_CHECK_H
-#define KW_CLI_MANAGE_ACCESS_CHECK_H
+#pragma once
 
 #include "cli/connect/meta_link.h"
 
@@ -12,5 +11,3 @@
  */
 bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, const struct kw_seed *nodes,
                          unsigned count);
-
-#endif

@@ -1,6 +1,5 @@
 /* Attaches a cluster to the metadata service. Main thread. */
-#ifndef KW_CLI_MANAGE_ATTACH_H
-#define KW_CLI_MANAGE_ATTACH_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -28,5 +27,3 @@ bool kw_cli_attach_has_address(const struct kw_cli_context *cli);
 
 /* Parses the arguments as addresses into *nodes, which the caller frees. Returns the count, or -1 after an error. */
 int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **nodes);
-
-#endif

@@ -1,6 +1,5 @@
 /* Forms a Redis Cluster from empty nodes. Main thread. */
-#ifndef KW_CLI_MANAGE_CREATE_H
-#define KW_CLI_MANAGE_CREATE_H
+#pragma once
 
 #include "cli/manage/attach.h"
 
@@ -11,5 +10,3 @@
  */
 bool kw_cli_form_cluster(const struct kw_cli_node_list *nodes, unsigned shards, unsigned reply_ms,
                          uint64_t deadline_ms);
-
-#endif

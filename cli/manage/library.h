@@ -1,6 +1,5 @@
 /* Loads the bundled function library (lua/library/library.h) into a cluster. Main thread. */
-#ifndef KW_CLI_MANAGE_LIBRARY_H
-#define KW_CLI_MANAGE_LIBRARY_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 #include <stdbool.h>
@@ -10,5 +9,3 @@
  * shards may then have the new version, and retrying is safe.
  */
 bool kw_cli_library_load(redisContext *proxy, char *error, size_t error_size);
-
-#endif

@@ -1,6 +1,5 @@
 /* Starts slot migrations and shows their progress. Main thread. */
-#ifndef KW_CLI_MANAGE_MIGRATION_H
-#define KW_CLI_MANAGE_MIGRATION_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -56,5 +55,3 @@ int kw_cli_migration_watch(struct kw_cli_meta_link *link, bool json);
 
 /* Appends a readable summary of a migration's progress. `text` is the operation's "detail" field. */
 void kw_cli_migration_describe(struct kw_str *out, const char *text);
-
-#endif

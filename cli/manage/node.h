@@ -1,6 +1,5 @@
 /* The actions of `keyway-cli node`. Each reports its own errors and returns an enum kw_exit. Main thread. */
-#ifndef KW_CLI_MANAGE_NODE_H
-#define KW_CLI_MANAGE_NODE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -28,5 +27,3 @@ int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_o
 
 /* Sleeps before the next poll. After the deadline, reports a timeout waiting for `what` and returns false. */
 bool kw_cli_node_wait(uint64_t deadline_ms, const char *address, const char *what);
-
-#endif

@@ -2,8 +2,7 @@
  * The one source of the Redis nodes' settings. Every deployment gets them from `keyway-cli node config`, and adds only
  * addresses, paths, sizes and secrets. Main thread.
  */
-#ifndef KW_CLI_MANAGE_NODE_CONFIG_H
-#define KW_CLI_MANAGE_NODE_CONFIG_H
+#pragma once
 
 #include "base/str.h"
 #include "cli/command/command.h"
@@ -32,5 +31,3 @@ struct kw_cli_login kw_cli_node_settings_login(void);
 
 /* Appends the settings in the format of redis.conf. They contain the password. */
 void kw_cli_node_settings_format(struct kw_str *out, const struct kw_cli_node_settings *node);
-
-#endif

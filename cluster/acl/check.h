@@ -2,8 +2,7 @@
  * ACL permission checks. A single selector must allow the command and all of its keys and channels. Names are checked
  * as the client sent them, before any mapping. No I/O; thread-safe.
  */
-#ifndef KW_CLUSTER_ACL_CHECK_H
-#define KW_CLUSTER_ACL_CHECK_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -60,5 +59,3 @@ bool kw_user_administers_locks(const struct kw_user *user);
 
 /* Converts KW_KEY_ flags to the KW_ACCESS_ flags that they require. */
 unsigned kw_access_from_key_flags(unsigned key_flags);
-
-#endif

@@ -1,6 +1,5 @@
 /* Formats a user as the ACL rules that recreate it, with passwords as digests. All functions append to `out`. */
-#ifndef KW_CLUSTER_ACL_DESCRIBE_H
-#define KW_CLUSTER_ACL_DESCRIBE_H
+#pragma once
 
 #include "base/str.h"
 #include "cluster/acl/user.h"
@@ -22,5 +21,3 @@ void kw_user_describe(const struct kw_user *user, enum kw_acl_form form, struct 
 void kw_user_describe_selectors(const struct kw_user *user, enum kw_acl_form form, struct kw_str *out);
 /* Appends the reply to ACL GETUSER in RESP version `resp`. */
 void kw_user_reply(const struct kw_user *user, enum kw_acl_form form, int resp, struct kw_str *out);
-
-#endif

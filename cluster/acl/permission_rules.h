@@ -5,8 +5,7 @@
  * Command rules are stored by name, in order, and the last matching rule wins. They therefore apply to commands that
  * are learned later, and mean the same on every proxy. No I/O; a sealed selector may be read from any thread.
  */
-#ifndef KW_CLUSTER_ACL_PERMISSION_RULES_H
-#define KW_CLUSTER_ACL_PERMISSION_RULES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -89,5 +88,3 @@ struct kw_arg kw_selector_first_argument(const struct kw_selector *selector, con
 
 /* Returns true if the text contains whitespace or NUL, which are invalid in names and patterns. */
 bool kw_acl_has_whitespace(const char *text, size_t len);
-
-#endif

@@ -5,8 +5,7 @@
  * Rates use the generic cell rate algorithm (ITU-T I.371): one timestamp records until when the allowance is spent. It
  * may run one second ahead, which allows a burst of one second's worth.
  */
-#ifndef KW_CLUSTER_ACL_QUOTA_H
-#define KW_CLUSTER_ACL_QUOTA_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -32,5 +31,3 @@ void kw_quota_spend(struct kw_quota *quota, enum kw_quota_kind kind, uint64_t li
 uint64_t kw_quota_wait_ms(const struct kw_quota *quota, enum kw_quota_kind kind, uint64_t now_us);
 /* Clears past usage. Call this when the limit changes. */
 void kw_quota_reset(struct kw_quota *quota, enum kw_quota_kind kind);
-
-#endif

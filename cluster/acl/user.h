@@ -2,8 +2,7 @@
  * A Redis ACL user: name, password digests, selectors and Keyway's limits. One thread builds it from rules. It is
  * immutable once published, so a change creates a new user. No I/O.
  */
-#ifndef KW_CLUSTER_ACL_USER_H
-#define KW_CLUSTER_ACL_USER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -74,5 +73,3 @@ static inline bool kw_user_is_default(const struct kw_user *user) {
 
 /* Splits text at each space, keeping empty fields. The caller frees the array, whose entries point into `text`. */
 struct kw_arg *kw_acl_split(const char *text, size_t len, size_t *count);
-
-#endif

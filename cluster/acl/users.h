@@ -2,8 +2,7 @@
  * A set of ACL users, which always includes `default`. One thread builds a set. After that it is immutable and
  * reference counted. Its text form is an aclfile: one `user NAME RULE ...` line per user. No I/O.
  */
-#ifndef KW_CLUSTER_ACL_USERS_H
-#define KW_CLUSTER_ACL_USERS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -57,5 +56,3 @@ bool kw_users_remove(struct kw_users *users, const struct kw_arg *name);
 void kw_users_change_default(struct kw_users *users, const char *rules, const struct kw_acl_context *context);
 /* Carries over the quotas from the set that this one replaces. */
 void kw_users_inherit_quotas(struct kw_users *users, const struct kw_users *older);
-
-#endif

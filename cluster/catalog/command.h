@@ -8,8 +8,7 @@
  *
  * serve_table.inc, which is maintained by hand, defines how Keyway serves each command.
  */
-#ifndef KW_CLUSTER_CATALOG_COMMAND_H
-#define KW_CLUSTER_CATALOG_COMMAND_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -337,5 +336,3 @@ bool kw_command_accepts_newer(void);
 bool kw_command_is_accepted(const struct kw_command *cmd);
 /* Returns true if the servers list the command, as in ACL CAT. */
 bool kw_command_is_listed(const struct kw_command *cmd);
-
-#endif

@@ -1,6 +1,5 @@
 /* Internals shared by command*.c: packed names and learned commands. */
-#ifndef KW_CLUSTER_CATALOG_COMMAND_INTERNAL_H
-#define KW_CLUSTER_CATALOG_COMMAND_INTERNAL_H
+#pragma once
 
 #include <string.h>
 
@@ -74,5 +73,3 @@ const char *kw_command_learned_category(unsigned n);
 
 /* Records that a node has this built-in command, with these ACL categories. The caller holds the learning lock. */
 void kw_command_mark_reported(const struct kw_command *cmd, uint64_t categories);
-
-#endif

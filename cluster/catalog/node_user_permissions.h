@@ -2,8 +2,7 @@
  * The restricted user: the ACL user that client traffic runs as on the nodes. It has every permission except node
  * administration, so scripts cannot run commands that Keyway rejects. Thread-safe.
  */
-#ifndef KW_CLUSTER_CATALOG_NODE_USER_PERMISSIONS_H
-#define KW_CLUSTER_CATALOG_NODE_USER_PERMISSIONS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -22,5 +21,3 @@ void kw_client_user_append_setuser(struct kw_str *out, const char *name, const c
  * Never show it to a client.
  */
 const char *kw_client_user_secret(void);
-
-#endif

@@ -2,8 +2,7 @@
  * The request planner: the single place that decides whether a request is forwarded, split by slot, sent to all shards,
  * handled by the proxy, or rejected.
  */
-#ifndef KW_CLUSTER_CATALOG_PLANNER_H
-#define KW_CLUSTER_CATALOG_PLANNER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -63,5 +62,3 @@ int kw_planner_plan_early(struct kw_planner *planner, const struct kw_command *c
 void kw_planner_unknown_error(struct kw_str *out, const struct kw_arg *argv, size_t argc);
 void kw_planner_unknown_sub_error(struct kw_str *out, const struct kw_command *container, const struct kw_arg *argv);
 void kw_planner_arity_error(struct kw_str *out, const struct kw_command *cmd);
-
-#endif

@@ -2,8 +2,7 @@
  * Types for the rows of serve_table.inc, which documents these values. Each struct kw_command points to its row through
  * `serving` and `traits`. Constant and thread-safe.
  */
-#ifndef KW_CLUSTER_CATALOG_SERVING_H
-#define KW_CLUSTER_CATALOG_SERVING_H
+#pragma once
 
 #include <stddef.h>
 
@@ -83,5 +82,3 @@ const struct kw_serving *kw_serving_find(const char *name);
 
 /* The default row: routed by its keys, like GET. */
 extern const struct kw_serving kw_serving_by_keys;
-
-#endif

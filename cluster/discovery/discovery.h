@@ -13,8 +13,7 @@
  *
  * Runs on the event loop's thread. KW_TOPO_NODES_MAX limits the number of nodes; the control link limits reply size.
  */
-#ifndef KW_CLUSTER_DISCOVERY_DISCOVERY_H
-#define KW_CLUSTER_DISCOVERY_DISCOVERY_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -109,5 +108,3 @@ void kw_discovery_print_stats(struct kw_str *out);
 
 /* Validates a configured seed list. Returns 0, or KW_EINVALID with the reason in `why`. Thread-safe. */
 int kw_discovery_seeds_check(const char *seeds, char *why, size_t why_len);
-
-#endif

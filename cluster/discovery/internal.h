@@ -2,8 +2,7 @@
  * Internals shared by discovery.c (rounds, sampling, topology), peer.c (one node), metadata_view.c and
  * address_changes.c.
  */
-#ifndef KW_CLUSTER_DISCOVERY_INTERNAL_H
-#define KW_CLUSTER_DISCOVERY_INTERNAL_H
+#pragma once
 
 #include "base/table.h"
 #include "cluster/discovery/discovery.h"
@@ -152,5 +151,3 @@ void kw_disc_hint_mark_in_sync(const struct kw_disc_hint *hint, struct kw_topolo
 bool kw_disc_hint_is_confirmed(const struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n);
 /* Adds the nodes of a hint for another cluster as peers. They are not in the topology yet. */
 void kw_disc_hint_add_peers(const struct kw_disc_hint *hint, struct kw_discovery *d);
-
-#endif

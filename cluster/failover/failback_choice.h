@@ -4,8 +4,7 @@
  * The spread is the sum of the squared numbers of primaries per host, and then per zone. Each move lowers it, so moves
  * end and never undo each other. Hosts come first, because primaries on one host also share its CPU and network.
  */
-#ifndef KW_CLUSTER_FAILOVER_FAILBACK_CHOICE_H
-#define KW_CLUSTER_FAILOVER_FAILBACK_CHOICE_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -37,5 +36,3 @@ bool kw_placement_zones_valid(const char *zones);
  */
 bool kw_placement_choose(struct kw_placement_move *move, const struct kw_placement_node *nodes, unsigned count,
                          const char *zones);
-
-#endif

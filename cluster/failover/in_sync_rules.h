@@ -13,8 +13,7 @@
  *
  * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
  */
-#ifndef KW_CLUSTER_FAILOVER_IN_SYNC_RULES_H
-#define KW_CLUSTER_FAILOVER_IN_SYNC_RULES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -81,5 +80,3 @@ long long kw_sync_owed_after_exit(const struct kw_sync_watch *watch, long long o
 
 /* Returns the short form of a replication ID that the slot map stores for a member. */
 uint64_t kw_sync_history(const char *replication_id);
-
-#endif

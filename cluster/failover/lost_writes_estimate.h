@@ -5,8 +5,7 @@
  * primary keeps its offset until it resynchronizes. If it restarted, the offset is lost, and the growth of its
  * append-only file is used instead, because that holds the same commands in the same encoding.
  */
-#ifndef KW_CLUSTER_FAILOVER_LOST_WRITES_ESTIMATE_H
-#define KW_CLUSTER_FAILOVER_LOST_WRITES_ESTIMATE_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -28,5 +27,3 @@ struct kw_loss {
  */
 bool kw_loss_estimate(struct kw_loss *loss, const struct kw_node_info *last, const struct kw_node_info *now,
                       const struct kw_node_info *successor);
-
-#endif

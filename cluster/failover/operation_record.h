@@ -2,8 +2,7 @@
  * The record of a failover in the metadata service (table OPERATIONS). Only one failover runs at a time. Its text form
  * is shown by KEYWAY OPS, and lets a new leader resume the failover. No I/O.
  */
-#ifndef KW_CLUSTER_FAILOVER_OPERATION_RECORD_H
-#define KW_CLUSTER_FAILOVER_OPERATION_RECORD_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -48,5 +47,3 @@ bool kw_failover_op_may_follow(const struct kw_failover_op *before, const struct
 
 /* Returns the text that completes the log message "the primary is ...". */
 const char *kw_failover_reason_text(enum kw_failover_reason reason);
-
-#endif

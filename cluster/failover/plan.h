@@ -5,8 +5,7 @@
  *
  * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
  */
-#ifndef KW_CLUSTER_FAILOVER_PLAN_H
-#define KW_CLUSTER_FAILOVER_PLAN_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -136,5 +135,3 @@ bool kw_failover_has_its_data(const struct kw_failover_input *input, const struc
  * it, and none may have data that it has lost.
  */
 bool kw_failover_may_keep(const struct kw_failover_input *input, unsigned primary);
-
-#endif

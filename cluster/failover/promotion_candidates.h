@@ -1,6 +1,5 @@
 /* Judges the replicas of a shard for plan.c and restarted_primary.c. Private to this directory. No I/O; thread-safe. */
-#ifndef KW_CLUSTER_FAILOVER_PROMOTION_CANDIDATES_H
-#define KW_CLUSTER_FAILOVER_PROMOTION_CANDIDATES_H
+#pragma once
 
 #include "cluster/failover/plan.h"
 
@@ -28,5 +27,3 @@ enum lead kw_candidate_lead(const struct kw_failover_input *input, const struct 
 /* Compares two eligible replicas of one shard. */
 bool kw_candidate_is_better(const struct kw_failover_input *input, const struct kw_failover_node *one,
                             const struct kw_failover_node *than);
-
-#endif

@@ -4,8 +4,7 @@
  *
  * A witness is a replica that still has every write that it confirmed. No I/O; thread-safe.
  */
-#ifndef KW_CLUSTER_FAILOVER_WITNESS_H
-#define KW_CLUSTER_FAILOVER_WITNESS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -27,5 +26,3 @@ bool kw_witness_covers(const struct kw_failover_node *one, const struct kw_failo
  */
 bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned primary, unsigned candidate,
                            uint64_t since_ms);
-
-#endif

@@ -6,8 +6,7 @@
  *
  * No I/O. Not thread-safe. Times are monotonic milliseconds.
  */
-#ifndef KW_CLUSTER_FAMILY_LEARNING_LEARNER_H
-#define KW_CLUSTER_FAMILY_LEARNING_LEARNER_H
+#pragma once
 
 #include "cluster/family_learning/samples.h"
 #include "cluster/keyspace/family.h"
@@ -96,5 +95,3 @@ const struct kw_prefix_row *kw_learner_row(const struct kw_learner *learner, siz
 
 /* Appends the reply to KEYWAY ADVICE: one map per row. */
 void kw_learner_print(const struct kw_learner *learner, int resp, struct kw_str *out);
-
-#endif

@@ -4,8 +4,7 @@
  *
  * No I/O. Thread-safe.
  */
-#ifndef KW_CLUSTER_FAMILY_LEARNING_QUEUE_LIBRARIES_H
-#define KW_CLUSTER_FAMILY_LEARNING_QUEUE_LIBRARIES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -52,5 +51,3 @@ const char *kw_queue_library(const struct kw_queue *queue);
 /* Write the pattern and the shapes of the queue's family. */
 void kw_queue_pattern(const struct kw_queue *queue, char out[KW_QUEUE_PATTERN_SIZE]);
 void kw_queue_shapes(const struct kw_queue *queue, char out[KW_QUEUE_SHAPES_SIZE]);
-
-#endif

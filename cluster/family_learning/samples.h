@@ -3,8 +3,7 @@
  * second and sends them to the metadata leader, which thins out those of all proxies in the same way. No I/O. Not
  * thread-safe.
  */
-#ifndef KW_CLUSTER_FAMILY_LEARNING_SAMPLES_H
-#define KW_CLUSTER_FAMILY_LEARNING_SAMPLES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -59,5 +58,3 @@ void kw_sampler_add(struct kw_sampler *sampler, const struct kw_sample *sample);
 bool kw_sampler_merge(struct kw_sampler *sampler, struct kw_arg bytes);
 /* Appends the samples to `out` as an array of struct kw_sample, and empties the sampler. */
 void kw_sampler_drain(struct kw_sampler *sampler, struct kw_str *out);
-
-#endif

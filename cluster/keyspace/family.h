@@ -15,8 +15,7 @@
  *
  * Immutable after creation, and thread-safe.
  */
-#ifndef KW_CLUSTER_KEYSPACE_FAMILY_H
-#define KW_CLUSTER_KEYSPACE_FAMILY_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -137,5 +136,3 @@ struct kw_arg kw_families_encoded(const struct kw_families *families);
 struct kw_arg kw_families_rule(const struct kw_families *families);
 /* Declares that the nodes store these families. Call it before sharing them. */
 void kw_families_use_nodes(struct kw_families *families);
-
-#endif

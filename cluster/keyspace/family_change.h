@@ -1,6 +1,5 @@
 /* Edits and compares lists of key families (family.h). No I/O; thread-safe. */
-#ifndef KW_CLUSTER_KEYSPACE_FAMILY_CHANGE_H
-#define KW_CLUSTER_KEYSPACE_FAMILY_CHANGE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -34,5 +33,3 @@ bool kw_families_same_mapping(const struct kw_families *a, const struct kw_famil
 
 /* Appends a description of the differences between two lists, if any. Ignores learned and deleted families. */
 void kw_families_append_diff(const struct kw_families *local, const struct kw_families *remote, struct kw_str *out);
-
-#endif

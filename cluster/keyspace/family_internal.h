@@ -1,6 +1,5 @@
 /* The parsed form of key families, shared by family*.c. */
-#ifndef KW_CLUSTER_KEYSPACE_FAMILY_INTERNAL_H
-#define KW_CLUSTER_KEYSPACE_FAMILY_INTERNAL_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -37,5 +36,3 @@ void kw_family_deinit(struct kw_family *family);
 
 /* Returns true if both describe the same names, and either both or neither were learned. */
 bool kw_family_has_same_pattern(const struct kw_family *a, const struct kw_family *b);
-
-#endif

@@ -1,6 +1,5 @@
 /* Per-worker counters for each key family, shown by KEYWAY FAMILY STATS. Not thread-safe. */
-#ifndef KW_CLUSTER_KEYSPACE_FAMILY_STATS_H
-#define KW_CLUSTER_KEYSPACE_FAMILY_STATS_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -38,5 +37,3 @@ void kw_family_counters_record(struct kw_family_counters *counters, enum kw_fami
                                const struct kw_arg *example);
 
 void kw_family_counters_add(struct kw_family_counters *sum, const struct kw_family_counters *from);
-
-#endif

@@ -2,8 +2,7 @@
  * Locates the key names in a command's request and reply. Numbered databases and key families use this to map names.
  * They reject a command without a rule, because it would access keys by their unmapped names.
  */
-#ifndef KW_CLUSTER_KEYSPACE_KEY_NAME_POSITIONS_H
-#define KW_CLUSTER_KEYSPACE_KEY_NAME_POSITIONS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -46,5 +45,3 @@ static inline bool kw_name_rule_maps_reply(enum kw_name_rule rule) {
 static inline bool kw_name_rule_runs_script(enum kw_name_rule rule) {
     return rule == KW_NAMES_SCRIPT || rule == KW_NAMES_FUNCTION;
 }
-
-#endif

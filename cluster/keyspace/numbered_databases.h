@@ -6,8 +6,7 @@
  *
  * All name mapping must use these functions, and must not assume a format for stored names. Thread-safe.
  */
-#ifndef KW_CLUSTER_KEYSPACE_NUMBERED_DATABASES_H
-#define KW_CLUSTER_KEYSPACE_NUMBERED_DATABASES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -115,5 +114,3 @@ static inline bool kw_namespace_may_use_slot(int slot) {
 
 /* Appends a message with stored names replaced by the application's names. */
 void kw_namespace_restore_text(const struct kw_namespace *ns, const char *text, size_t len, struct kw_str *out);
-
-#endif

@@ -6,8 +6,7 @@
  * Several transfers can have a window at once. The operation's own step and window are those of the first transfer, and
  * most functions work on that one. kw_migration_op_focus() brings another to the front. No I/O.
  */
-#ifndef KW_CLUSTER_MIGRATION_OPERATION_RECORD_H
-#define KW_CLUSTER_MIGRATION_OPERATION_RECORD_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -136,5 +135,3 @@ void kw_migration_op_skip(struct kw_migration_op *op, const struct kw_slot_set *
 void kw_migration_op_finish_window(struct kw_migration_op *op, unsigned long long keys);
 /* Enters ENDED. `why` is NULL for normal completion. */
 void kw_migration_op_finish(struct kw_migration_op *op, const char *why);
-
-#endif

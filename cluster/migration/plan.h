@@ -5,8 +5,7 @@
  *
  * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
  */
-#ifndef KW_CLUSTER_MIGRATION_PLAN_H
-#define KW_CLUSTER_MIGRATION_PLAN_H
+#pragma once
 
 #include "cluster/migration/operation_record.h"
 
@@ -94,5 +93,3 @@ void kw_migration_advance(struct kw_migration_progress *progress, enum kw_migrat
 
 /* Returns true if CONFIRM must wait for the target's replicas too. It always waits for those of the source. */
 bool kw_migration_confirms_target(const struct kw_migration_progress *progress);
-
-#endif

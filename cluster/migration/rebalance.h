@@ -3,8 +3,7 @@
  * from one shard to another. Plans are deterministic. No shard is both a source and a target, which SCAN relies on
  * (proxy/keyspace/scan_cursor.h). No I/O.
  */
-#ifndef KW_CLUSTER_MIGRATION_REBALANCE_H
-#define KW_CLUSTER_MIGRATION_REBALANCE_H
+#pragma once
 
 #include "cluster/migration/operation_record.h"
 
@@ -47,5 +46,3 @@ void kw_rebalance_apply(struct kw_rebalance_shard *shards, unsigned count, const
 /* Plans the migration of up to `slots` slots, highest first. Slots of numbered databases move last. */
 void kw_reshard(struct kw_migration_op *op, const struct kw_rebalance_shard *from, const struct kw_rebalance_shard *to,
                 unsigned slots);
-
-#endif

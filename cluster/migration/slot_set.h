@@ -1,6 +1,5 @@
 /* A set of hash slots, with the text form "0-99,120,300-341". No I/O. */
-#ifndef KW_CLUSTER_MIGRATION_SLOT_SET_H
-#define KW_CLUSTER_MIGRATION_SLOT_SET_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -36,5 +35,3 @@ void kw_slot_set_subtract(struct kw_slot_set *set, const struct kw_slot_set *oth
 void kw_slot_set_print(struct kw_str *out, const struct kw_slot_set *set);
 /* Parses up to `end` or a space. Returns the first unparsed byte, or NULL on a syntax error. */
 const char *kw_slot_set_parse(struct kw_slot_set *set, const char *at, const char *end);
-
-#endif

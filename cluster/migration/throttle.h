@@ -10,8 +10,7 @@
  *
  * No I/O. Times are monotonic microseconds.
  */
-#ifndef KW_CLUSTER_MIGRATION_THROTTLE_H
-#define KW_CLUSTER_MIGRATION_THROTTLE_H
+#pragma once
 
 #include <stdint.h>
 
@@ -55,5 +54,3 @@ void kw_pace_record_batch(struct kw_pace *pace, const struct kw_pace_limits *lim
                           uint64_t now_us);
 /* Returns the delay before the next batch. A remainder below one millisecond carries over to the next pause. */
 unsigned kw_pace_wait_ms(const struct kw_pace *pace, uint64_t now_us);
-
-#endif

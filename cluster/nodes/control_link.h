@@ -7,8 +7,7 @@
  * connect timeout, resolves names synchronously, and its libuv adapter ignores poll errors, so a refused connection may
  * never be reported. Everything runs on the event loop's thread.
  */
-#ifndef KW_CLUSTER_NODES_CONTROL_LINK_H
-#define KW_CLUSTER_NODES_CONTROL_LINK_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -87,5 +86,3 @@ int kw_control_link_fd(const struct kw_control_link *link);
  * (may be NULL) runs from the loop after the link is freed.
  */
 void kw_control_link_close(struct kw_control_link *link, void (*closed)(void *ctx), void *ctx);
-
-#endif

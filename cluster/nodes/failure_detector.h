@@ -14,8 +14,7 @@
  *
  * Runs on the event loop's thread. Callbacks never run inline.
  */
-#ifndef KW_CLUSTER_NODES_FAILURE_DETECTOR_H
-#define KW_CLUSTER_NODES_FAILURE_DETECTOR_H
+#pragma once
 
 #include <stdint.h>
 #include <uv.h>
@@ -73,5 +72,3 @@ int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_
                       const char **argv, const size_t *argv_len);
 /* Closes the prober. `closed` runs from the loop after all memory is freed. */
 void kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx);
-
-#endif

@@ -7,8 +7,7 @@
  *
  * No I/O; thread-safe.
  */
-#ifndef KW_CLUSTER_NODES_NODE_CONFIG_H
-#define KW_CLUSTER_NODES_NODE_CONFIG_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -62,5 +61,3 @@ bool kw_node_config_is_storable(const struct kw_arg *name);
 
 /* Returns true if `reported`, from CONFIG GET, is how a node prints the value `stored` of the setting `name`. */
 bool kw_node_config_matches(const char *name, const char *stored, const char *reported);
-
-#endif

@@ -1,6 +1,5 @@
 /* The INFO fields that failover and the metrics need, and the health states of a Redis node. No I/O. */
-#ifndef KW_CLUSTER_NODES_NODE_INFO_H
-#define KW_CLUSTER_NODES_NODE_INFO_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -116,5 +115,3 @@ bool kw_node_info_reads_dumps(const struct kw_node_info *reader, const struct kw
 static inline bool kw_node_info_is_replica(const struct kw_node_info *info) {
     return info->role[0] == 's';
 }
-
-#endif

@@ -5,8 +5,7 @@
  *
  * Runs on the event loop's thread.
  */
-#ifndef KW_CLUSTER_NODES_PERMISSION_CHECK_H
-#define KW_CLUSTER_NODES_PERMISSION_CHECK_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -56,5 +55,3 @@ bool kw_access_denies(const struct kw_access *access, unsigned capabilities);
 
 /* Appends the denied commands that `capabilities` need, separated by commas. */
 void kw_access_print_denied(struct kw_str *out, const struct kw_access *access, unsigned capabilities);
-
-#endif

@@ -2,8 +2,7 @@
  * Sends the same commands to every primary that owns slots, over control links that last only as long as the round. A
  * primary that is unreachable is not waited for. Runs on the event loop's thread.
  */
-#ifndef KW_CLUSTER_NODES_PRIMARIES_BROADCAST_H
-#define KW_CLUSTER_NODES_PRIMARIES_BROADCAST_H
+#pragma once
 
 #include "cluster/nodes/control_link.h"
 
@@ -26,5 +25,3 @@ void kw_round_send(struct kw_round *round, const struct kw_round_command *comman
 
 /* Closes the links. No more callbacks run. Accepts NULL. */
 void kw_round_free(struct kw_round *round);
-
-#endif

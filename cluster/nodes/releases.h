@@ -1,6 +1,5 @@
 /* Looks servers up in the table of tested releases, releases.inc. No I/O; thread-safe. */
-#ifndef KW_CLUSTER_NODES_RELEASES_H
-#define KW_CLUSTER_NODES_RELEASES_H
+#pragma once
 
 #include "cluster/nodes/node_info.h"
 
@@ -12,5 +11,3 @@
 /* These return false if the node has not reported its version. */
 bool kw_release_is_tested(const struct kw_node_info *info);
 bool kw_release_migrates_atomically(const struct kw_node_info *info);
-
-#endif

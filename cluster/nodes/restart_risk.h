@@ -2,8 +2,7 @@
  * Finds the settings with which a Redis node would lose data at its next start, even after a clean shutdown. It sees
  * only the running node, and not a change that exists only in a file. No I/O; thread-safe.
  */
-#ifndef KW_CLUSTER_NODES_RESTART_RISK_H
-#define KW_CLUSTER_NODES_RESTART_RISK_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 
@@ -13,5 +12,3 @@
  * not checked, which the caller must report.
  */
 const char *kw_restart_risk(const char *info, const redisReply *default_user);
-
-#endif

@@ -2,8 +2,7 @@
  * Definitions for the server module that enforces key locks (keyway.so), shared by the metadata service, the proxies
  * and keyway-cli. See docs/deploy/module.md. No I/O.
  */
-#ifndef KW_CLUSTER_NODES_SERVER_MODULE_H
-#define KW_CLUSTER_NODES_SERVER_MODULE_H
+#pragma once
 
 #include <stdbool.h>
 #include <string.h>
@@ -54,5 +53,3 @@ static inline bool kw_module_is_rejection(const char *error) {
     return strncmp(error, "LOCKED ", strlen("LOCKED ")) == 0 || strstr(error, "unknown command 'KW.LOCKED") != NULL ||
            strstr(error, "arguments for 'kw.locked.multi'") != NULL || kw_module_lacks_lease(error, strlen(error));
 }
-
-#endif

@@ -2,8 +2,7 @@
  * Commands that test whether a primary accepts writes and can run scripts with keys. They change no data, so they
  * publish no keyspace event and are not replicated. No I/O; thread-safe.
  */
-#ifndef KW_CLUSTER_NODES_WRITE_PROBE_H
-#define KW_CLUSTER_NODES_WRITE_PROBE_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -34,5 +33,3 @@ bool kw_script_probe_is_inconclusive(const char *error);
 
 /* Returns the cause and the fix as static text, or NULL if the error does not show that clients cannot write. */
 const char *kw_write_probe_explain(const char *error);
-
-#endif

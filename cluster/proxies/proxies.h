@@ -3,8 +3,7 @@
  * order. Names, IDs and ranges depend only on the list, so all proxies with the same list give the same replies.
  * Thread-safe.
  */
-#ifndef KW_CLUSTER_PROXIES_PROXIES_H
-#define KW_CLUSTER_PROXIES_PROXIES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -45,5 +44,3 @@ void kw_proxies_deinit(struct kw_proxies *proxies);
 int kw_proxies_find(const struct kw_proxies *proxies, const char *host, unsigned port);
 int kw_proxies_find_port(const struct kw_proxies *proxies, unsigned port); /* also -1 if ambiguous */
 int kw_proxies_find_id(const struct kw_proxies *proxies, const char *id, size_t len);
-
-#endif

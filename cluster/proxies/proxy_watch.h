@@ -1,6 +1,5 @@
 /* Health checks of other proxies, for the Sentinel port and for cluster clients. Runs on the event loop's thread. */
-#ifndef KW_CLUSTER_PROXIES_PROXY_WATCH_H
-#define KW_CLUSTER_PROXIES_PROXY_WATCH_H
+#pragma once
 
 #include <stdbool.h>
 #include <sys/queue.h>
@@ -87,5 +86,3 @@ bool kw_proxy_watch_absent(const struct kw_proxy_watch *watch, const struct kw_p
 
 /* Closes the watch and frees it from the loop. No more callbacks run. */
 void kw_proxy_watch_close(struct kw_proxy_watch *watch);
-
-#endif

@@ -1,6 +1,5 @@
 /* Seeds are the addresses that discovery starts from: "10.0.0.1:7000, redis-2:7000, [::1]:7000". Thread-safe. */
-#ifndef KW_CLUSTER_TOPOLOGY_SEEDS_H
-#define KW_CLUSTER_TOPOLOGY_SEEDS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -21,5 +20,3 @@ bool kw_seed_parse(const char *at, size_t len, struct kw_seed *seed);
  * `out` to only validate the list.
  */
 int kw_seeds_parse(struct kw_seed **out, const char *text, char *why, size_t why_len);
-
-#endif

@@ -2,8 +2,7 @@
  * The servers' HELLO reply and CLIENT LIST fields, which Keyway mimics for any server version. Discovery queries them
  * once per connection. The struct has a fixed size and is copied by value.
  */
-#ifndef KW_CLUSTER_TOPOLOGY_SERVER_PROFILE_H
-#define KW_CLUSTER_TOPOLOGY_SERVER_PROFILE_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -24,5 +23,3 @@ struct kw_server_profile {
 /* Parse a node's RESP2 reply to HELLO or CLIENT INFO. On failure, they return false and change nothing. */
 bool kw_server_profile_parse_hello(struct kw_server_profile *profile, const struct redisReply *reply);
 bool kw_server_profile_parse_client(struct kw_server_profile *profile, const struct redisReply *reply);
-
-#endif

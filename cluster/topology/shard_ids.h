@@ -6,8 +6,7 @@
  *
  * The replicated state machine depends on these rules, so changing them needs a new format level.
  */
-#ifndef KW_CLUSTER_TOPOLOGY_SHARD_IDS_H
-#define KW_CLUSTER_TOPOLOGY_SHARD_IDS_H
+#pragma once
 
 #include "base/arg.h"
 #include "base/str.h"
@@ -39,5 +38,3 @@ unsigned *kw_topology_shard_ids(const struct kw_topology *topo, struct kw_arg re
 
 /* Returns the index of the primary that owns slots and has the lowest shard ID above `after`, or -1. */
 int kw_topology_next_shard(const struct kw_topology *topo, const unsigned *shard_ids, unsigned after);
-
-#endif

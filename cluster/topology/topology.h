@@ -4,8 +4,7 @@
  * Untrusted CLUSTER NODES replies are parsed into views, and the views are merged into a topology, which discovery
  * completes and publishes. A published topology is immutable, and any thread that holds a reference may read it.
  */
-#ifndef KW_CLUSTER_TOPOLOGY_TOPOLOGY_H
-#define KW_CLUSTER_TOPOLOGY_TOPOLOGY_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -176,5 +175,3 @@ bool kw_topo_view_compare(const struct kw_topo_view *view, const struct kw_topol
  */
 struct kw_topology *kw_topology_merge(const struct kw_topo_view *const *views, size_t n,
                                       const struct kw_topology *current);
-
-#endif

@@ -1,6 +1,5 @@
 /* The internals of views and topologies, private to cluster/topology/ and cluster/discovery/. */
-#ifndef KW_CLUSTER_TOPOLOGY_TOPOLOGY_INTERNAL_H
-#define KW_CLUSTER_TOPOLOGY_TOPOLOGY_INTERNAL_H
+#pragma once
 
 #include "cluster/topology/topology.h"
 
@@ -41,5 +40,3 @@ void kw_topology_index(struct kw_topology *topo);
 
 /* Sets host, port and addr. */
 void kw_topo_node_set_addr(struct kw_topo_node *node, const char *host, unsigned port);
-
-#endif

@@ -3,8 +3,7 @@
  * shard, and merges the replies. The first round consumes nothing: it validates the command and resolves the ID `$`.
  * Does no I/O. Not thread-safe.
  */
-#ifndef KW_CLUSTER_TXN_BLOCKING_XREAD_H
-#define KW_CLUSTER_TXN_BLOCKING_XREAD_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -49,5 +48,3 @@ enum kw_streams_end {
 
 /* Ends the round. The reply has the shape of protocol version `resp`, but always uses RESP3 nulls. */
 enum kw_streams_end kw_streams_end(struct kw_streams *streams, int resp, struct kw_str *reply);
-
-#endif

@@ -13,8 +13,7 @@
  *
  * Not thread-safe.
  */
-#ifndef KW_CLUSTER_TXN_COORDINATOR_H
-#define KW_CLUSTER_TXN_COORDINATOR_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -224,5 +223,3 @@ struct kw_str kw_txn_node_request(const char *step, const char *id);
 
 /* Returns true for an error that means that the node ran nothing and a retry may succeed. */
 bool kw_txn_is_transient_error(const char *reply, size_t len);
-
-#endif

@@ -1,6 +1,5 @@
 /* The coordinator's state, shared by coordinator.c (decisions), step_requests.c (requests) and step_replies.c. */
-#ifndef KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
-#define KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
+#pragma once
 
 #include "cluster/migration/slot_set.h"
 #include "cluster/txn/coordinator.h"
@@ -240,5 +239,3 @@ void kw_txn_reply_parked(struct kw_txn *txn, const struct kw_txn_time *time);
 
 /* Replies with the error for 'request-timeout', without waiting for the locks to be released. */
 void kw_txn_reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time);
-
-#endif

@@ -2,8 +2,7 @@
  * A program holds the commands of a cross-slot transaction and their declared keys. The transaction record stores it,
  * so that any proxy can finish the transaction. Not thread-safe.
  */
-#ifndef KW_CLUSTER_TXN_PROGRAM_H
-#define KW_CLUSTER_TXN_PROGRAM_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -113,5 +112,3 @@ struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program,
 
 /* Fills an empty program from the rest of a reply with a transaction record. Returns false if that is malformed. */
 bool kw_txn_program_load(struct kw_txn_program *program, struct kw_resp_reader *record);
-
-#endif

@@ -13,8 +13,7 @@
  *
  * Not thread-safe.
  */
-#ifndef KW_LUA_CLIENT_SCRIPTS_CROSS_SLOT_PROFILE_H
-#define KW_LUA_CLIENT_SCRIPTS_CROSS_SLOT_PROFILE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -54,5 +53,3 @@ bool kw_script_profile_expects_home(const struct kw_script_profile *profile);
 
 /* Records whether a completed call with keys on several shards only read on its home shard. */
 void kw_script_profile_record_home(struct kw_script_profile *profile, bool read_at_home);
-
-#endif

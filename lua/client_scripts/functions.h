@@ -3,8 +3,7 @@
  * functions. A function that needs key name translation or cross-slot keys therefore runs as a script: the library's
  * code, followed by a call to the registered callback. Not thread-safe.
  */
-#ifndef KW_LUA_CLIENT_SCRIPTS_FUNCTIONS_H
-#define KW_LUA_CLIENT_SCRIPTS_FUNCTIONS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -20,5 +19,3 @@ void kw_functions_free(struct kw_functions *functions);
 /* Returns the code of the function's library, borrowed. Its data is NULL if the function is unknown, or `functions` is.
  */
 struct kw_arg kw_functions_code(const struct kw_functions *functions, const struct kw_arg *name);
-
-#endif

@@ -5,8 +5,7 @@
  * This is a security boundary, because a restricted user's script runs unchanged if its facts show every command and
  * key (lua/rewrite/plan.h). Thread-safe.
  */
-#ifndef KW_LUA_CLIENT_SCRIPTS_KEY_ANALYSIS_H
-#define KW_LUA_CLIENT_SCRIPTS_KEY_ANALYSIS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -105,5 +104,3 @@ void kw_script_facts_deinit(struct kw_script_facts *facts);
  */
 void kw_script_append_protected(const struct kw_script_facts *facts, struct kw_arg text, size_t from,
                                 struct kw_str *out);
-
-#endif

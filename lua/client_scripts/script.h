@@ -8,8 +8,7 @@
  * A pointer to a script is valid until the next kw_script_cache_trim(), or as long as its holder has a reference.
  * Not thread-safe.
  */
-#ifndef KW_LUA_CLIENT_SCRIPTS_SCRIPT_H
-#define KW_LUA_CLIENT_SCRIPTS_SCRIPT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -121,5 +120,3 @@ const char *kw_script_function_of(const struct kw_script_cache *cache, struct kw
  */
 void kw_script_restore_error(const struct kw_script_cache *cache, struct kw_arg sent, struct kw_arg error,
                              struct kw_str *out);
-
-#endif

@@ -1,6 +1,5 @@
 /* Parses a script's header: flags ("#!lua flags=no-writes") and a title ("-- name: reserve"). Thread-safe. */
-#ifndef KW_LUA_CLIENT_SCRIPTS_SHEBANG_H
-#define KW_LUA_CLIENT_SCRIPTS_SHEBANG_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -24,5 +23,3 @@ enum { KW_SCRIPT_TITLE_SIZE = 64 };
 
 /* Writes the start of the script's leading comment, without a "name:" prefix. Writes "" if there is no such comment. */
 void kw_script_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE_SIZE]);
-
-#endif

@@ -1,6 +1,5 @@
 /* The call counts and latencies of a script or function on one worker. Not thread-safe. */
-#ifndef KW_LUA_CLIENT_SCRIPTS_STATS_H
-#define KW_LUA_CLIENT_SCRIPTS_STATS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -20,5 +19,3 @@ void kw_script_stats_record(struct kw_script_stats *stats, uint64_t us, bool fai
 void kw_script_stats_add(struct kw_script_stats *sum, const struct kw_script_stats *from);
 /* Returns a latency quantile in microseconds; 1 is the maximum. Bucketing overestimates it by up to 25%. */
 uint64_t kw_script_stats_quantile(const struct kw_script_stats *stats, double quantile);
-
-#endif

@@ -4,8 +4,7 @@
  * The metadata service meters scripts by their tokens (meta/locks/prefix/state/meter.c), so changing the output
  * requires a new format level.
  */
-#ifndef KW_LUA_CLIENT_SCRIPTS_TOKENS_H
-#define KW_LUA_CLIENT_SCRIPTS_TOKENS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -39,5 +38,3 @@ bool kw_lua_is(const struct kw_lua_token *token, const char *word);
 static inline bool kw_lua_is_ambiguous(const struct kw_lua_token *token) {
     return token->kind == KW_LUA_SYMBOL && token->data[0] == '\0';
 }
-
-#endif

@@ -2,8 +2,7 @@
  * The bundled Redis function library (lua/library/): leaderboards, rate limiters, job queues, stock and guards. Its
  * source is kw_lua_library. See docs/develop/functions.md.
  */
-#ifndef KW_LUA_LIBRARY_LIBRARY_H
-#define KW_LUA_LIBRARY_LIBRARY_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -24,5 +23,3 @@ bool kw_library_is_internal(const char *name);
 
 /* Returns true if the library defines this function, ignoring case as Redis does. Thread-safe. */
 bool kw_library_has(const struct kw_arg *name);
-
-#endif

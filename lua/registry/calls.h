@@ -1,6 +1,5 @@
 /* Finds script calls in RESP commands bound for a node, both by source (EVAL) and by SHA-1 (EVALSHA). Thread-safe. */
-#ifndef KW_LUA_REGISTRY_CALLS_H
-#define KW_LUA_REGISTRY_CALLS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -32,5 +31,3 @@ void kw_script_each_digest(const char *bytes, size_t len, void (*each)(void *con
  * that closely follow one of the same script stay as they are, and so do calls of unknown scripts.
  */
 void kw_scripts_inline(struct kw_scripts *scripts, struct kw_str *frames);
-
-#endif

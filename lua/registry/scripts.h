@@ -3,8 +3,7 @@
  * shard or the node was just promoted, Keyway loads it there instead of returning NOSCRIPT. Memory is bounded by LRU
  * eviction. All functions except _new and _free are thread-safe.
  */
-#ifndef KW_LUA_REGISTRY_SCRIPTS_H
-#define KW_LUA_REGISTRY_SCRIPTS_H
+#pragma once
 
 #include <ctype.h>
 #include <stdbool.h>
@@ -68,5 +67,3 @@ uint64_t kw_scripts_generation(const struct kw_scripts *scripts);
 
 /* Removes all scripts, after SCRIPT FLUSH. */
 void kw_scripts_clear(struct kw_scripts *scripts);
-
-#endif

@@ -1,6 +1,5 @@
 /* The set of scripts loaded over one backend connection, which owns it. Zero-initialize it. Not thread-safe. */
-#ifndef KW_LUA_REGISTRY_SENT_SCRIPTS_H
-#define KW_LUA_REGISTRY_SENT_SCRIPTS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -23,5 +22,3 @@ struct kw_script_entry *kw_script_set_find(const struct kw_script_set *set, cons
 /* The script must not be in the set. */
 struct kw_script_entry *kw_script_set_add(struct kw_script_set *set, const char *sha1);
 void kw_script_set_deinit(struct kw_script_set *set);
-
-#endif

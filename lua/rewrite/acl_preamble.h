@@ -6,8 +6,7 @@
  * The facts serve only to keep the preamble short and fast. The check fails closed: wrong facts may deny a
  * permitted command, but never run one unchecked. See docs/decisions/0017-script-rights.md. Thread-safe.
  */
-#ifndef KW_LUA_REWRITE_ACL_PREAMBLE_H
-#define KW_LUA_REWRITE_ACL_PREAMBLE_H
+#pragma once
 
 #include "base/arg.h"
 #include "base/str.h"
@@ -31,5 +30,3 @@ bool kw_acl_preamble_is_error(const char *error, size_t len);
  * command, key or channel to `object`. Leaves other errors unchanged and returns KW_DENIED_NOTHING.
  */
 enum kw_denial kw_acl_preamble_take_denial(char *error, size_t *len, struct kw_str *object);
-
-#endif

@@ -5,8 +5,7 @@
  *
  *   EVAL_RO <script> 1 {db3q} KEYS user:*
  */
-#ifndef KW_LUA_REWRITE_DATABASE_SCRIPTS_H
-#define KW_LUA_REWRITE_DATABASE_SCRIPTS_H
+#pragma once
 
 #include <stddef.h>
 
@@ -29,5 +28,3 @@ bool kw_db_script_flush_is_valid(const struct kw_arg *argv, size_t argc);
  */
 void kw_db_script_start_node_call(struct kw_str *frame, const char *script, unsigned databases, unsigned selected,
                                   size_t more);
-
-#endif

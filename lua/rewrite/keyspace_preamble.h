@@ -18,8 +18,7 @@
  * A script that may use the reply of PUBLISH accepts one more argument after all of these: KW_SCRIPT_SUBSCRIBERS,
  * followed by the entries that scripts/keyspace/publish.lua describes. Thread-safe.
  */
-#ifndef KW_LUA_REWRITE_KEYSPACE_PREAMBLE_H
-#define KW_LUA_REWRITE_KEYSPACE_PREAMBLE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -49,5 +48,3 @@ void kw_keyspace_append_for_lua(const struct kw_namespace *ns, const struct kw_s
  * client's names. It needs the additional key of a database in one slot, and no additional arguments.
  */
 void kw_keyspace_append_sort(const struct kw_namespace *ns, struct kw_str *out);
-
-#endif

@@ -1,6 +1,5 @@
 /* Recovers a client's original command from the rewritten one sent to a node, for MONITOR, SLOWLOG and replays. */
-#ifndef KW_LUA_REWRITE_ORIGINAL_ARGS_H
-#define KW_LUA_REWRITE_ORIGINAL_ARGS_H
+#pragma once
 
 #include <stddef.h>
 
@@ -35,5 +34,3 @@ void kw_original_args_restore_script(const struct kw_script_cache *cache, const 
  * starts. It ends before the last argument. Otherwise returns 0.
  */
 size_t kw_fence_wrapped_command(const struct kw_arg *argv, size_t argc);
-
-#endif

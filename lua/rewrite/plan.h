@@ -3,8 +3,7 @@
  * translated, and whether it can leave its slot. No other code makes these choices. It has no side effects, and is
  * thread-safe. See docs/decisions/0024-script-pipeline.md.
  */
-#ifndef KW_LUA_REWRITE_PLAN_H
-#define KW_LUA_REWRITE_PLAN_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -65,5 +64,3 @@ static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts, 
 }
 
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context);
-
-#endif

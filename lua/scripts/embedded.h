@@ -2,8 +2,7 @@
  * The Lua scripts that run on the nodes, as string constants. kw_lua_a_b is built from lua/scripts/a/b.lua, which
  * describes the script's arguments and reply. table.cmake lists the same scripts. Thread-safe.
  */
-#ifndef KW_LUA_SCRIPTS_EMBEDDED_H
-#define KW_LUA_SCRIPTS_EMBEDDED_H
+#pragma once
 
 #include "base/arg.h"
 #include "base/lua_string.h"
@@ -65,5 +64,3 @@ struct kw_lua_template {
 /* Appends the script. The callbacks receive `ctx`, and are not called for the contents of a section that is left out.
  */
 void kw_lua_template_expand(const struct kw_lua_template *template, void *ctx, struct kw_str *out);
-
-#endif

@@ -21,9 +21,6 @@
  *
  * lua/scripts/events.lua publishes the markers, and proxy/pubsub/event_filter.h describes the receiving side.
  */
-#ifndef KW_LUA_SCRIPTS_EVENT_MARKERS_H
-#define KW_LUA_SCRIPTS_EVENT_MARKERS_H
+#pragma once
 
 #define KW_EVENTS_CHANNEL "__keyway__:events"
-
-#endif

@@ -2,8 +2,7 @@
  * The RESP2 and RESP3 API of a metadata node (docs/reference/meta-commands.md). Clients read and write the replicated
  * state and watch the slot map. The connection commands that Redis clients expect also work. Loop thread only.
  */
-#ifndef KW_META_API_API_H
-#define KW_META_API_API_H
+#pragma once
 
 #include <stddef.h>
 #include <uv.h>
@@ -46,5 +45,3 @@ void kw_api_stop_accepting(struct kw_api *api);
 void kw_api_stop_serving(struct kw_api *api);
 /* Flushes without blocking, then closes all connections. `closed` runs from the loop after `api` is freed. */
 void kw_api_close(struct kw_api *api, void (*closed)(void *ctx), void *ctx);
-
-#endif

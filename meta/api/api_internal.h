@@ -1,6 +1,5 @@
 /* Functions that are private to meta/api. */
-#ifndef KW_META_API_API_INTERNAL_H
-#define KW_META_API_API_INTERNAL_H
+#pragma once
 
 #include "meta/api/call.h"
 
@@ -55,5 +54,3 @@ void kw_api_watch_heartbeat(struct kw_api *api);          /* sends a heartbeat t
 void kw_api_watch_role(struct kw_api *api);               /* sends one if the leader has changed */
 void kw_api_watch_resume(struct kw_api_session *session); /* after a long reply */
 void kw_api_watch_leader(struct kw_api_call *call);       /* replies with the node ID, and sends only heartbeats */
-
-#endif

@@ -5,8 +5,7 @@
  * confirmed it (call.c). The handler writes its reply to call->out, or creates a pending reply and completes it later.
  * Replies are sent in request order (pending.c), with one write per loop iteration.
  */
-#ifndef KW_META_API_CALL_H
-#define KW_META_API_CALL_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -381,5 +380,3 @@ void kw_api_list_printf(struct kw_api_list *list, const char *fmt, ...) KW_PRINT
 void kw_api_list_write(struct kw_api_list *list, struct kw_str *out);
 void kw_api_list_write_map(struct kw_api_list *list, struct kw_str *out, int resp);
 void kw_api_list_write_page(struct kw_api_list *list, struct kw_str *out, uint64_t cursor);
-
-#endif

@@ -4,8 +4,7 @@
  *
  * Loop thread only. Callbacks never run inline. All input is untrusted.
  */
-#ifndef KW_META_CLIENT_META_CLIENT_H
-#define KW_META_CLIENT_META_CLIENT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -136,5 +135,3 @@ bool kw_leader_is_canceling(const struct kw_meta_client *client);
  */
 typedef void kw_leader_event_fn(void *ctx, const struct kw_arg *name, const struct kw_arg *text);
 void kw_leader_subscribe(struct kw_meta_client *client, kw_leader_event_fn *fn, void *ctx);
-
-#endif

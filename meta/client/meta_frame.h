@@ -2,8 +2,7 @@
  * Parses the pushes, STATUS member lists and NOTLEADER errors of the metadata service, and converts replies to RESP2.
  * The input is one complete RESP value (base/resp/reply_scanner.h) and is otherwise untrusted. Thread-safe.
  */
-#ifndef KW_META_CLIENT_META_FRAME_H
-#define KW_META_CLIENT_META_FRAME_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -59,5 +58,3 @@ struct kw_arg kw_meta_error_text(const char *frame, size_t len);
 
 /* Appends the value in RESP2 form. Returns 0 or KW_EPROTOCOL. */
 int kw_meta_to_resp2(struct kw_str *out, const char *frame, size_t len);
-
-#endif

@@ -2,8 +2,7 @@
  * The known metadata nodes and the connections to them, for meta_client.h. Configured addresses are permanent, and
  * learned ones follow the membership. Loop thread, except for the guard policy.
  */
-#ifndef KW_META_CLIENT_META_NODES_H
-#define KW_META_CLIENT_META_NODES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -140,5 +139,3 @@ void kw_meta_node_expect_reply(struct kw_meta_node *node, uint64_t timeout_ms);
 void kw_meta_node_local_host(const struct kw_meta_node *node, char *out, size_t size);
 /* Closes the connection and runs on_down. */
 void kw_meta_node_fail(struct kw_meta_node *node, int err, const char *why);
-
-#endif

@@ -2,8 +2,7 @@
  * Adds a watch to a metadata client with KW_META_ANY_NODE. It receives slot maps and other pushes from the current
  * node, even without a leader. It also registers this process periodically, and learns the members. Loop thread only.
  */
-#ifndef KW_META_CLIENT_META_WATCH_H
-#define KW_META_CLIENT_META_WATCH_H
+#pragma once
 
 #include "meta/client/meta_client.h"
 #include "meta/state/slot_map.h"
@@ -43,5 +42,3 @@ void kw_meta_watch_set_durable(struct kw_meta_watch *watch, unsigned replicas);
 
 /* Deregisters this process (best effort), and closes the watch and its client. See kw_meta_client_close(). */
 void kw_meta_watch_close(struct kw_meta_watch *watch, void (*closed)(void *ctx), void *ctx);
-
-#endif

@@ -5,8 +5,7 @@
  *
  * Loop thread only.
  */
-#ifndef KW_META_FAILOVER_FAILOVER_H
-#define KW_META_FAILOVER_FAILOVER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -156,5 +155,3 @@ struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failove
 
 /* Fails pending requests at once. The memory is freed from the loop. */
 void kw_failover_close(struct kw_failover *failover);
-
-#endif

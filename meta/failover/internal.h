@@ -1,6 +1,5 @@
 /* The state and functions that the files in meta/failover share. */
-#ifndef KW_META_FAILOVER_INTERNAL_H
-#define KW_META_FAILOVER_INTERNAL_H
+#pragma once
 
 #include <sys/queue.h>
 
@@ -209,5 +208,3 @@ const char *kw_failover_keep_primary(struct kw_failover *failover, const char *i
  */
 void kw_failover_complete_requests(struct kw_failover *failover, const char *from, uint64_t except_version,
                                    const char *why);
-
-#endif

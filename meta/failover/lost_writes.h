@@ -5,8 +5,7 @@
  *
  * Loop thread only.
  */
-#ifndef KW_META_FAILOVER_LOST_WRITES_H
-#define KW_META_FAILOVER_LOST_WRITES_H
+#pragma once
 
 #include <uv.h>
 
@@ -30,5 +29,3 @@ void kw_lost_writes_prune(struct kw_lost_writes *lost, const struct kw_map *map)
 const char *kw_lost_writes_message(const struct kw_lost_writes *lost, unsigned nth);
 
 void kw_lost_writes_free(struct kw_lost_writes *lost);
-
-#endif

@@ -2,8 +2,7 @@
  * Coordinates a failover with a slot migration in the same shard. The promotion script (meta/failover/steps.c)
  * passes the migrating slots to the new primary atomically.
  */
-#ifndef KW_META_FAILOVER_MIGRATION_HANDOVER_H
-#define KW_META_FAILOVER_MIGRATION_HANDOVER_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -63,5 +62,3 @@ bool kw_handover_is_known(const struct kw_meta_state *state, int shard, const st
 
 /* Returns how long a large key's migration may block the primary with this index, in milliseconds. Usually 0. */
 unsigned kw_handover_block_ms(const struct kw_meta_state *state, int shard);
-
-#endif

@@ -2,8 +2,7 @@
  * Reports to the leader which Redis nodes appear down. A follower keeps a connection to the leader's API and sends its
  * vote periodically and on each change. Does nothing on the leader. Loop thread only.
  */
-#ifndef KW_META_FAILOVER_VOTE_SENDER_H
-#define KW_META_FAILOVER_VOTE_SENDER_H
+#pragma once
 
 #include <uv.h>
 
@@ -28,5 +27,3 @@ int kw_reporter_command(struct kw_reporter *reporter, kw_control_link_reply_fn *
                         const char **argv);
 /* Commands in flight get a NULL reply before this returns. */
 void kw_reporter_free(struct kw_reporter *reporter);
-
-#endif

@@ -2,8 +2,7 @@
  * The metadata nodes' votes on the health of the Redis nodes. A node is down only if a majority of the voters agree,
  * because a single observer may itself be partitioned. Only the leader collects votes. No I/O.
  */
-#ifndef KW_META_FAILOVER_VOTES_H
-#define KW_META_FAILOVER_VOTES_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -51,5 +50,3 @@ uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *
 enum kw_health kw_votes_verdict(const struct kw_vote_count *count, unsigned voters, enum kw_health local);
 /* Returns true if the node is down only by the votes of those that find it busy. */
 bool kw_votes_find_busy(const struct kw_vote_count *count, unsigned voters);
-
-#endif

@@ -1,6 +1,5 @@
 /* The key families, for the features that read or change them. Runs on the loop's thread. */
-#ifndef KW_META_FAMILIES_COMMANDS_H
-#define KW_META_FAMILIES_COMMANDS_H
+#pragma once
 
 #include "cluster/keyspace/family.h"
 #include "meta/api/call.h"
@@ -19,5 +18,3 @@ void kw_api_families_reply(struct kw_api_pending *pending, const struct kw_famil
 
 /* Returns why a move is stalled, or NULL. Valid for this loop iteration. */
 const char *kw_api_families_alarm(const struct kw_api *api);
-
-#endif

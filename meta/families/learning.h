@@ -1,6 +1,5 @@
 /* Learned key families, for the features that depend on them. Runs on the loop's thread. */
-#ifndef KW_META_FAMILIES_LEARNING_H
-#define KW_META_FAMILIES_LEARNING_H
+#pragma once
 
 #include "meta/api/call.h"
 
@@ -20,5 +19,3 @@ bool kw_learning_has_given_up(const struct kw_api *api);
 unsigned kw_learning_outgrown_shards(const struct kw_api *api, struct kw_api_list *list);
 /* Adds a warning for each of those, and for each queue that is too large to learn. */
 void kw_learning_warnings(const struct kw_api *api, struct kw_api_list *list);
-
-#endif

@@ -1,6 +1,5 @@
 /* The state and functions that the files for learned families share. */
-#ifndef KW_META_FAMILIES_LEARNING_INTERNAL_H
-#define KW_META_FAMILIES_LEARNING_INTERNAL_H
+#pragma once
 
 #include "cluster/family_learning/learner.h"
 #include "cluster/nodes/node_info.h"
@@ -83,5 +82,3 @@ void kw_learning_drop_next(struct kw_api *api);
 
 /* Returns true if it has started a job. */
 bool kw_learning_undo_next(struct kw_api *api);
-
-#endif

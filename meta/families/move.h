@@ -4,8 +4,7 @@
  *
  * A mover exists only on the leader. It also keeps the nodes' copy of the families current. Loop thread only.
  */
-#ifndef KW_META_FAMILIES_MOVE_H
-#define KW_META_FAMILIES_MOVE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -83,5 +82,3 @@ struct kw_families *kw_mover_parse(struct kw_arg lines);
 
 /* Returns true if a node must not receive slots yet, because keys are moving or it lacks the current families. */
 bool kw_families_delay_slots(const struct kw_meta_state *state, const struct kw_probe *target);
-
-#endif

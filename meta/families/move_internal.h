@@ -1,6 +1,5 @@
 /* The state and functions that the files of the family mover share. */
-#ifndef KW_META_FAMILIES_MOVE_INTERNAL_H
-#define KW_META_FAMILIES_MOVE_INTERNAL_H
+#pragma once
 
 #include <sys/queue.h>
 
@@ -101,5 +100,3 @@ bool kw_mover_check_pause(struct kw_family_mover *mover, const struct kw_family_
 
 /* Stores the families on the primaries that lack them. Returns true if the service must adopt theirs instead. */
 bool kw_mover_reconcile(struct kw_family_mover *mover);
-
-#endif

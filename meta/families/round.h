@@ -1,6 +1,5 @@
 /* Sends the commands of a key family move (move.h) to all primaries, one round at a time. Loop thread only. */
-#ifndef KW_META_FAMILIES_ROUND_H
-#define KW_META_FAMILIES_ROUND_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 
@@ -76,5 +75,3 @@ struct kw_family_progress kw_family_round_progress(const struct kw_family_round 
 uint64_t kw_family_round_end_batch(struct kw_family_round *round);
 /* Call it after the replies to NEXT. */
 struct kw_family_forecast kw_family_round_forecast(const struct kw_family_round *round);
-
-#endif

@@ -1,6 +1,5 @@
 /* The event history as clients see it (meta/history/state/history.h). Runs on the loop's thread. */
-#ifndef KW_META_HISTORY_COMMANDS_H
-#define KW_META_HISTORY_COMMANDS_H
+#pragma once
 
 #include "meta/api/call.h"
 #include "meta/history/state/history.h"
@@ -12,5 +11,3 @@ void kw_api_recent_events(struct kw_api_call *call, uint64_t count);
 const char *kw_failover_outcome_name(unsigned outcome);
 /* Appends a duration such as "45s" or "1h 30m", rounded up to seconds. */
 void kw_api_append_duration(struct kw_str *out, uint64_t ms);
-
-#endif

@@ -3,8 +3,7 @@
  * frozen node, until the cluster has changed. It is therefore wrapped in a script that checks a deadline against the
  * node's clock (lua/scripts/deadline.lua).
  */
-#ifndef KW_META_LEADER_DEADLINE_H
-#define KW_META_LEADER_DEADLINE_H
+#pragma once
 
 #include <stdint.h>
 
@@ -16,5 +15,3 @@ static inline long long kw_deadline_us(const struct kw_probe *probe, unsigned ms
     if (!probe->info.time_us) return INT64_MAX;
     return probe->clock_ahead_us + (long long)(kw_clock_ms() + ms) * 1000;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Builds a command for a Redis node, one argument at a time, and sends it. Loop thread only. */
-#ifndef KW_META_LEADER_NODE_COMMAND_H
-#define KW_META_LEADER_NODE_COMMAND_H
+#pragma once
 
 #include "base/str.h"
 #include "cluster/nodes/control_link.h"
@@ -21,5 +20,3 @@ void kw_node_command_append(struct kw_node_command *command, const struct kw_nod
 /* Sends the command as kw_control_link_command() does, and frees the command. */
 int kw_node_command_send(struct kw_node_command *command, struct kw_control_link *link, kw_control_link_reply_fn *fn,
                          void *ctx);
-
-#endif

@@ -2,8 +2,7 @@
  * Shared by the failover and the migration: a timer that runs the next step, writes to the Raft log, and a
  * reference count that keeps the owner alive until its last callback has run. Loop thread.
  */
-#ifndef KW_META_LEADER_TASK_H
-#define KW_META_LEADER_TASK_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -39,5 +38,3 @@ void kw_task_unref(void *ctx);
 
 /* Stops the timer. The owner is destroyed later, from the loop. */
 void kw_task_close(struct kw_task *task);
-
-#endif

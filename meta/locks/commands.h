@@ -1,6 +1,5 @@
 /* The arguments and replies of LOCK and SESSION commands. */
-#ifndef KW_META_LOCKS_COMMANDS_H
-#define KW_META_LOCKS_COMMANDS_H
+#pragma once
 
 #include "meta/api/call.h"
 #include "meta/locks/state/lock.h"
@@ -21,5 +20,3 @@ void kw_api_lock_row(const struct kw_api_call *call, struct kw_str *out, const s
 
 /* The listener that feeds KEYWAY EVENTS. Its context is the API. */
 kw_lock_event_fn kw_lock_push_event;
-
-#endif

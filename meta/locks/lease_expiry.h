@@ -9,8 +9,7 @@
  * Only the leader knows the waiting clients. After a leader change, a waiter keeps its position if it retries within
  * KW_LEASES_GRACE_MS, and otherwise leaves the queue. Loop thread only.
  */
-#ifndef KW_META_LOCKS_LEASE_EXPIRY_H
-#define KW_META_LOCKS_LEASE_EXPIRY_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -54,5 +53,3 @@ size_t kw_leases_count(const struct kw_leases *leases);
 
 /* Fails all waits with KW_ECLOSED. The memory is freed from the loop. */
 void kw_leases_close(struct kw_leases *leases);
-
-#endif

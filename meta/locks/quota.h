@@ -3,8 +3,7 @@
  * enforces the quotas of the lock prefix (meta/locks/prefix/state/store.c). The leader enforces the limits for LOCK and
  * SESSION before it submits a record. All functions run on the loop's thread and require a running Raft node.
  */
-#ifndef KW_META_LOCKS_QUOTA_H
-#define KW_META_LOCKS_QUOTA_H
+#pragma once
 
 #include "base/metrics/exposition.h"
 #include "meta/api/call.h"
@@ -21,5 +20,3 @@ bool kw_quota_admit_locks(const struct kw_api *api, const struct kw_lock_request
 void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list);
 
 void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition);
-
-#endif

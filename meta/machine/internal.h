@@ -1,6 +1,5 @@
 /* The functions that the files of the state machine share. */
-#ifndef KW_META_MACHINE_INTERNAL_H
-#define KW_META_MACHINE_INTERNAL_H
+#pragma once
 
 #include "meta/machine/machine.h"
 #include "meta/state/state_internal.h"
@@ -17,5 +16,3 @@ void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *
 bool kw_meta_parts_valid(const struct kw_meta_state *state);
 /* Drops the parts of an incomplete backup. */
 void kw_meta_drop_parts(struct kw_meta_state *state);
-
-#endif

@@ -4,8 +4,7 @@
  * Nothing may depend on a clock, randomness, pointer order or the locale. Each record gets its own result. Not
  * thread-safe.
  */
-#ifndef KW_META_MACHINE_MACHINE_H
-#define KW_META_MACHINE_MACHINE_H
+#pragma once
 
 #include "meta/state/state.h"
 #include "raft/state_machine.h"
@@ -37,5 +36,3 @@ int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t le
  */
 #define KW_META_RESTORE_GAP (UINT64_C(1) << 40)
 bool kw_meta_restore_part(struct kw_record *out, struct kw_str *scratch, const void *bytes, size_t len, unsigned nth);
-
-#endif

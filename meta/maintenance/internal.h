@@ -1,6 +1,5 @@
 /* The state and functions that the files in meta/maintenance/ share. */
-#ifndef KW_META_MAINTENANCE_INTERNAL_H
-#define KW_META_MAINTENANCE_INTERNAL_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 
@@ -120,5 +119,3 @@ bool kw_maintenance_needs_stored(const struct kw_maintained_node *node, const st
 /* ---- write_probe.c */
 
 void kw_maintenance_begin_probe(struct kw_maintained_node *node);
-
-#endif

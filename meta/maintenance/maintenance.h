@@ -8,8 +8,7 @@
  * A step that fails is retried, and is reported as a problem until it succeeds. Each node gets its own connection, so
  * that a slow step never delays failure detection. Loop thread only.
  */
-#ifndef KW_META_MAINTENANCE_MAINTENANCE_H
-#define KW_META_MAINTENANCE_MAINTENANCE_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -84,5 +83,3 @@ bool kw_maintenance_may_manage(const struct kw_maintenance *maint, const char *i
 
 /* Returns true if a leader has applied the settings that failover needs to the node's current process. */
 bool kw_maintenance_has_configured(const struct kw_maintenance *maint, const struct kw_probe *probe);
-
-#endif

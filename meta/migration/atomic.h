@@ -5,8 +5,7 @@
  *
  * The functions run as part of a step (internal.h). Loop thread only.
  */
-#ifndef KW_META_MIGRATION_ATOMIC_H
-#define KW_META_MIGRATION_ATOMIC_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -75,5 +74,3 @@ void kw_atomic_poll(struct kw_migration *mig);
 unsigned kw_atomic_poll_delay_ms(const struct kw_migration *mig);
 /* Call this when a failover begins, even in the middle of a step. */
 void kw_atomic_on_failover(struct kw_migration *mig);
-
-#endif

@@ -1,6 +1,5 @@
 /* The state and functions that the files in meta/migration share. */
-#ifndef KW_META_MIGRATION_INTERNAL_H
-#define KW_META_MIGRATION_INTERNAL_H
+#pragma once
 
 #include <hiredis/hiredis.h>
 
@@ -218,5 +217,3 @@ void kw_migration_release_failed_batch(struct kw_migration *mig);
 /* BEGIN and ACCEPT (repair.c). */
 void kw_migration_begin_window(struct kw_migration *mig);
 void kw_migration_accept_window(struct kw_migration *mig);
-
-#endif

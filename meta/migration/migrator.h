@@ -5,8 +5,7 @@
  *
  * Loop thread only.
  */
-#ifndef KW_META_MIGRATION_MIGRATOR_H
-#define KW_META_MIGRATION_MIGRATOR_H
+#pragma once
 
 #include <uv.h>
 
@@ -48,5 +47,3 @@ void kw_migration_report_latency(struct kw_migrator *migrator, const struct kw_p
 unsigned kw_migration_pace(const struct kw_migrator *migrator);
 /* Adds the co-located slots and their anchors to `slots`. */
 void kw_migration_colocated_slots(const struct kw_migrator *migrator, struct kw_slot_set *slots);
-
-#endif

@@ -9,8 +9,7 @@
  *
  * No I/O. Times are monotonic milliseconds.
  */
-#ifndef KW_META_MIGRATION_SLOT_COLOCATION_H
-#define KW_META_MIGRATION_SLOT_COLOCATION_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -44,5 +43,3 @@ bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *m
 
 /* Adds the co-located slots and their anchors to `slots`. */
 void kw_affinity_slots(const struct kw_affinity_table *affinity, struct kw_slot_set *slots);
-
-#endif

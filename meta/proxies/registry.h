@@ -1,6 +1,5 @@
 /* The leader's view of the registered proxies. Runs on the loop's thread. */
-#ifndef KW_META_PROXIES_REGISTRY_H
-#define KW_META_PROXIES_REGISTRY_H
+#pragma once
 
 #include "meta/api/call.h"
 
@@ -22,5 +21,3 @@ unsigned kw_api_proxies_durable(const struct kw_api *api);
 
 /* Makes this connection the one that gets the questions of other proxies (relay.c). Copies the ID. */
 void kw_api_relay_attach(struct kw_api_session *session, struct kw_arg proxy_id);
-
-#endif

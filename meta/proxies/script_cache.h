@@ -1,6 +1,5 @@
 /* The scripts that the proxies share. Runs on the loop's thread. */
-#ifndef KW_META_PROXIES_SCRIPT_CACHE_H
-#define KW_META_PROXIES_SCRIPT_CACHE_H
+#pragma once
 
 #include "meta/api/call.h"
 
@@ -9,5 +8,3 @@ enum { KW_SCRIPT_CACHE_BYTES_MAX = 24 * 1024 * 1024 };
 
 /* Returns false after writing an error to `out` if a PUT record would add a script to a full script cache. */
 bool kw_script_cache_admit(const struct kw_api *api, const struct kw_record *record, struct kw_str *out);
-
-#endif

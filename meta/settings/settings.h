@@ -2,8 +2,7 @@
  * The settings of keyway-meta. One table in settings.c drives the command line, the configuration file, CONFIG GET and
  * SET, and the reference page. The process has one thread, so it reads the settings without locking.
  */
-#ifndef KW_META_SETTINGS_SETTINGS_H
-#define KW_META_SETTINGS_SETTINGS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -69,5 +68,3 @@ struct kw_meta_identity {
 /* Validates the settings and derives the identity. Returns 0, or KW_EINVALID with the cause and fix in `why`. */
 int kw_meta_settings_check(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
                            size_t why_size);
-
-#endif

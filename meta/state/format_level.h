@@ -3,8 +3,7 @@
  * format gets a higher level and is written only after every member reports support for it (raft/node_members.c).
  * Older formats always remain readable. See docs/decisions/0009-format-levels.md.
  */
-#ifndef KW_META_STATE_FORMAT_LEVEL_H
-#define KW_META_STATE_FORMAT_LEVEL_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -28,5 +27,3 @@ uint32_t kw_format_since(unsigned level);
 
 /* Formats the end of an error message that names the required version. */
 void kw_format_advice(char *out, size_t size, uint32_t since);
-
-#endif

@@ -1,6 +1,5 @@
 /* The recorded operations, for the features that must stay out of the way of a slot migration. */
-#ifndef KW_META_STATE_OPERATIONS_H
-#define KW_META_STATE_OPERATIONS_H
+#pragma once
 
 #include "cluster/migration/operation_record.h"
 #include "meta/state/state.h"
@@ -13,5 +12,3 @@ bool kw_operations_is_migrating(const struct kw_meta_state *state);
 
 /* Returns false for the record of a slot migration that has ended, which stays in the operations table. */
 bool kw_operation_is_running(const struct kw_ptable_item *item);
-
-#endif

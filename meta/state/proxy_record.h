@@ -1,6 +1,5 @@
 /* Reads a record of the proxies table: "address version workers map_version item;item;...". Thread-safe. */
-#ifndef KW_META_STATE_PROXY_RECORD_H
-#define KW_META_STATE_PROXY_RECORD_H
+#pragma once
 
 #include "base/arg.h"
 #include "raft/pages/table.h"
@@ -25,5 +24,3 @@ static inline struct kw_arg kw_proxy_record_item(const struct kw_ptable_item *pr
     }
     return kw_arg_of("");
 }
-
-#endif

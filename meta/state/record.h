@@ -3,8 +3,7 @@
  * input as untrusted, because another version may have written it. No I/O; thread-safe. record.c describes the layout.
  * tests/unit/meta/records/ has a sample of every type and version, and all must remain readable.
  */
-#ifndef KW_META_STATE_RECORD_H
-#define KW_META_STATE_RECORD_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -148,5 +147,3 @@ int kw_entry_open(struct kw_entry_reader *reader, const void *bytes, size_t len)
 int kw_entry_next(struct kw_entry_reader *reader, struct kw_record *out);
 /* Returns the first version that can read an entry that failed with KW_EUNKNOWN, or 0 if it is unknown. */
 uint32_t kw_entry_since(const void *bytes, size_t len);
-
-#endif

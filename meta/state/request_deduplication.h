@@ -3,8 +3,7 @@
  * original result and is not applied twice. The oldest result is evicted first. The cache is replicated state, stored
  * in pages (pages.h) for snapshots. Not thread-safe.
  */
-#ifndef KW_META_STATE_REQUEST_DEDUPLICATION_H
-#define KW_META_STATE_REQUEST_DEDUPLICATION_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -41,5 +40,3 @@ void kw_requests_row(const struct kw_requests *requests, size_t nth, const unsig
 size_t kw_requests_pages(uint64_t added);
 /* Validates `pages` and `added` from a snapshot, and rebuilds the index. Returns false if they are invalid. */
 bool kw_requests_adopt(struct kw_requests *requests);
-
-#endif

@@ -3,8 +3,7 @@
  * ATTACH and the observer build it from a topology. It is committed in full and pushed to proxies in full or as a diff.
  * Immutable and reference-counted, so any thread can read it.
  */
-#ifndef KW_META_STATE_SLOT_MAP_H
-#define KW_META_STATE_SLOT_MAP_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -100,5 +99,3 @@ struct kw_topo_view *kw_map_view(const struct kw_map *map);
 
 /* Formats the map as the CLUSTER NODES reply of the node at index `self`, for kw_topo_view_parse. */
 void kw_map_nodes_text(struct kw_str *out, const struct kw_map *map, unsigned self);
-
-#endif

@@ -1,6 +1,5 @@
 /* Private declarations shared by the slot map files. */
-#ifndef KW_META_STATE_SLOT_MAP_INTERNAL_H
-#define KW_META_STATE_SLOT_MAP_INTERNAL_H
+#pragma once
 
 #include "meta/state/slot_map.h"
 #include "raft/pages/bytes.h"
@@ -18,5 +17,3 @@ bool kw_map_node_equal(const struct kw_map_node *a, const struct kw_map_node *b)
 
 /* Appends the checksum of the bytes from offset `start`. */
 void kw_map_seal(struct kw_str *out, size_t start);
-
-#endif

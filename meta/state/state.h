@@ -2,8 +2,7 @@
  * The replicated state: the tables, the slot map and the deduplication cache. meta/machine/ applies the log to it. Not
  * thread-safe.
  */
-#ifndef KW_META_STATE_STATE_H
-#define KW_META_STATE_STATE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -79,5 +78,3 @@ struct kw_meta_image *kw_meta_state_freeze(struct kw_meta_state *state);
 const struct kw_image_piece *kw_meta_image_pieces(const struct kw_meta_image *image, size_t *count);
 size_t kw_meta_image_bytes(const struct kw_meta_image *image);
 void kw_meta_image_free(struct kw_meta_image *image); /* any thread */
-
-#endif

@@ -1,6 +1,5 @@
 /* The definition of the replicated state, for the code that changes it: meta/machine/ and the features' state/. */
-#ifndef KW_META_STATE_STATE_INTERNAL_H
-#define KW_META_STATE_STATE_INTERNAL_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -50,5 +49,3 @@ static inline uint64_t kw_meta_next_version(struct kw_meta_state *state) {
  * 1970. That holds if the clocks agree and a service averages fewer than a million versions per second.
  */
 uint64_t kw_meta_version_floor(const struct kw_meta_state *state);
-
-#endif

@@ -2,8 +2,7 @@
  * A compact, canonical encoding for structs with many integer fields, most of them zero. A bit mask marks the nonzero
  * fields, which follow as varints.
  */
-#ifndef KW_META_STATE_VARINT_FIELDS_H
-#define KW_META_STATE_VARINT_FIELDS_H
+#pragma once
 
 #include <stdint.h>
 
@@ -21,5 +20,3 @@ struct kw_numbers {
 void kw_numbers_write(struct kw_str *out, const struct kw_numbers *layout, const void *from);
 /* Sets every listed field of `to`. Marks the reader as `bad` if the input is malformed. */
 void kw_numbers_read(struct kw_reader *reader, const struct kw_numbers *layout, void *to);
-
-#endif

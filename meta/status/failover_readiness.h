@@ -2,8 +2,7 @@
  * Would a failover succeed now, and what would it lose? This is one metadata node's view of each shard. Runs on the
  * event loop's thread.
  */
-#ifndef KW_META_STATUS_FAILOVER_READINESS_H
-#define KW_META_STATUS_FAILOVER_READINESS_H
+#pragma once
 
 #include "meta/api/call.h"
 
@@ -36,5 +35,3 @@ void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_expo
 
 /* Appends a message for each shard that could not fail over safely. */
 void kw_api_unprotected_shards(const struct kw_api *api, struct kw_api_list *list);
-
-#endif

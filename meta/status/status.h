@@ -1,6 +1,5 @@
 /* The parts of the service's status that other commands and the status page reuse. Runs on the loop's thread. */
-#ifndef KW_META_STATUS_STATUS_H
-#define KW_META_STATUS_STATUS_H
+#pragma once
 
 #include "base/metrics/exposition.h"
 #include "meta/api/call.h"
@@ -42,5 +41,3 @@ void kw_api_metrics(void *ctx, struct kw_exposition *e);
 void kw_api_reports_refresh(struct kw_api *api);
 /* Appends the stored reports as a JSON array. */
 void kw_api_reports_json(const struct kw_api *api, struct kw_str *json);
-
-#endif

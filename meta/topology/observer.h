@@ -6,8 +6,7 @@
  * A topology is ignored if it has no reachable node, has no slots, belongs to another cluster or has an older epoch.
  * Loop thread only.
  */
-#ifndef KW_META_TOPOLOGY_OBSERVER_H
-#define KW_META_TOPOLOGY_OBSERVER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -38,5 +37,3 @@ void kw_observer_close(struct kw_observer *observer);
 /* Returns why a topology must not replace the map, or NULL if it may. No I/O. */
 const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_topology *seen,
                                       const struct kw_map *fresh);
-
-#endif

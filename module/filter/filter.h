@@ -1,6 +1,5 @@
 /* The command filter, which every command passes before the server looks it up. */
-#ifndef KW_MODULE_FILTER_FILTER_H
-#define KW_MODULE_FILTER_FILTER_H
+#pragma once
 
 #include "module/server/api.h"
 
@@ -14,5 +13,3 @@ void kw_filter_on_loop(void);
 void kw_filter_settle(void);
 /* Turns the filter off for the rest of the running script. */
 void kw_filter_enter(void);
-
-#endif

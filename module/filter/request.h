@@ -1,6 +1,5 @@
 /* What the filter knows about the command that it is inspecting. Only the files of this directory use it. */
-#ifndef KW_MODULE_FILTER_REQUEST_H
-#define KW_MODULE_FILTER_REQUEST_H
+#pragma once
 
 #include "module/txn/pending_commands.h"
 
@@ -59,5 +58,3 @@ typedef struct {
 
 /* reject_locked_keys.c. Returns true if it has rejected the command. */
 bool kw_reject_if_locked(request *r);
-
-#endif

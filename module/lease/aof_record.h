@@ -1,6 +1,5 @@
 /* Whether the append-only file has every write that this node has confirmed. */
-#ifndef KW_MODULE_LEASE_AOF_RECORD_H
-#define KW_MODULE_LEASE_AOF_RECORD_H
+#pragma once
 
 #include "module/server/api.h"
 
@@ -14,5 +13,3 @@ void kw_aof_invalidate(void);
 /* Runs the requested update, if any. Call it before the server sends its replies. */
 void kw_aof_update(void);
 void kw_aof_print_info(rm_info_context *info);
-
-#endif

@@ -1,6 +1,5 @@
 /* A replica that has rejected a command of its primary. */
-#ifndef KW_MODULE_LEASE_DIVERGENCE_H
-#define KW_MODULE_LEASE_DIVERGENCE_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -15,5 +14,3 @@ void kw_divergence_on_loading(uint64_t phase);
 /* Returns the newest release that a diverged replica may copy now, or 0. The primary checks it with the next one. */
 int kw_divergence_newest_source(void);
 bool kw_divergence_may_copy(kw_text newest_source);
-
-#endif

@@ -1,6 +1,5 @@
 /* The primary's lease on this node. validity.h defines it. */
-#ifndef KW_MODULE_LEASE_LEASE_H
-#define KW_MODULE_LEASE_LEASE_H
+#pragma once
 
 #include "module/server/api.h"
 
@@ -19,5 +18,3 @@ bool kw_lease_allows_copy(void);
 void kw_lease_leave_history(void);
 /* Call it only on a cluster node. */
 void kw_lease_print_info(rm_info_context *info);
-
-#endif

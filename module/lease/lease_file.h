@@ -3,8 +3,7 @@
  * its append-only file should contain. It is stored next to the node table, so that a node that keeps its identity but
  * loses its data directory still needs a lease.
  */
-#ifndef KW_MODULE_LEASE_LEASE_FILE_H
-#define KW_MODULE_LEASE_LEASE_FILE_H
+#pragma once
 
 #include "module/lib/slots.h"
 
@@ -44,5 +43,3 @@ void kw_lease_file_forget_epoch(void);
 const kw_slot_set *kw_lease_file_dropped(void);
 void kw_lease_file_add_dropped(const kw_slot_set *slots);
 void kw_lease_file_clear_dropped(void);
-
-#endif

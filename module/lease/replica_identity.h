@@ -1,6 +1,5 @@
 /* Keeps a replica from copying a node that has taken over its primary's address. */
-#ifndef KW_MODULE_LEASE_REPLICA_IDENTITY_H
-#define KW_MODULE_LEASE_REPLICA_IDENTITY_H
+#pragma once
 
 #include "module/server/api.h"
 
@@ -10,5 +9,3 @@ void kw_identity_invalidate(void);
 void kw_identity_announce(void);
 /* Inspects a REPLCONF, and rewrites it. */
 void kw_identity_check(rm_command *replconf);
-
-#endif

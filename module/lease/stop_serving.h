@@ -1,6 +1,5 @@
 /* Keeps a primary that has no lease from serving its keys and from claiming its slots. */
-#ifndef KW_MODULE_LEASE_STOP_SERVING_H
-#define KW_MODULE_LEASE_STOP_SERVING_H
+#pragma once
 
 #include "module/server/api.h"
 
@@ -26,5 +25,3 @@ void kw_fence_on_peer_restore(const char *peer);
 void kw_fence_recheck(void);
 /* The filter's replacement for PSYNC and SCAN. Replicas and proxies treat its error as temporary, and retry. */
 rm_command_fn kw_unleased_command;
-
-#endif

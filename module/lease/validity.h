@@ -16,8 +16,7 @@
  *
  * No clock, I/O or allocation. Times are milliseconds on the node's own monotonic clock, and are never 0.
  */
-#ifndef KW_MODULE_LEASE_VALIDITY_H
-#define KW_MODULE_LEASE_VALIDITY_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -120,5 +119,3 @@ bool kw_rule_may_be_copied(const kw_lease_rule *rule, uint64_t now_ms);
 void kw_rule_on_stamp(kw_lease_rule *rule, uint64_t stamp, uint64_t now_ms);
 /* Makes the promise for the next report, and returns the stamp to echo. Returns 0 if there is no promise. */
 uint64_t kw_rule_promise(kw_lease_rule *rule, uint64_t now_ms);
-
-#endif

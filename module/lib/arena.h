@@ -1,6 +1,5 @@
 /* Temporary memory: arenas, and the buffers and hash tables that live in them. */
-#ifndef KW_MODULE_LIB_ARENA_H
-#define KW_MODULE_LIB_ARENA_H
+#pragma once
 
 #include "module/lib/text.h"
 
@@ -59,5 +58,3 @@ typedef struct {
 void *kw_table_get(const kw_table *table, kw_text name);
 /* Returns the entry. A new one has `size` bytes, a copy of the name, and zeros. Always pass the same arena. */
 void *kw_table_put(kw_table *table, kw_arena *arena, kw_text name, size_t size);
-
-#endif

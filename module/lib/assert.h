@@ -3,8 +3,7 @@
  * failure never stops the server. It logs a line instead, which fails the integration test, the fuzzer or the
  * simulator.
  */
-#ifndef KW_MODULE_LIB_ASSERT_H
-#define KW_MODULE_LIB_ASSERT_H
+#pragma once
 
 #include "module/server/api.h"
 
@@ -17,5 +16,3 @@
 #define KW_MODULE_ASSERT(condition)                                                                                    \
     ((void)(!KW_MODULE_ASSERTIONS || (condition) ||                                                                    \
             (rm.Log(NULL, "warning", KW_ASSERTION_FAILED, __FILE__, __LINE__, #condition), 0)))
-
-#endif

@@ -1,6 +1,5 @@
 /* Reads and writes RESP. A "reply" is the raw text of one complete value. A parser accepts any bytes. */
-#ifndef KW_MODULE_LIB_RESP_H
-#define KW_MODULE_LIB_RESP_H
+#pragma once
 
 #include "module/lib/arena.h"
 
@@ -33,5 +32,3 @@ void kw_buffer_bulk(kw_buffer *buffer, kw_text string);
 void kw_buffer_strings(kw_buffer *buffer, kw_list strings);
 /* Returns an error that consists of these parts, with any line breaks in the name replaced. */
 kw_text kw_error_about(kw_arena *arena, kw_text before, kw_text name, kw_text after);
-
-#endif

@@ -1,6 +1,5 @@
 /* Hash slots, sets of them, and the names of Keyway's own keys. A `slot` must be between 0 and KW_SLOTS - 1. */
-#ifndef KW_MODULE_LIB_SLOTS_H
-#define KW_MODULE_LIB_SLOTS_H
+#pragma once
 
 #include "cluster/slot.h"
 #include "module/lib/arena.h"
@@ -27,5 +26,3 @@ static inline bool kw_slots_contain(const kw_slot_set *set, long long slot) {
 /* Adds a range, without the numbers in it that are not slots. */
 void kw_slots_add(kw_slot_set *set, long long first, long long last);
 bool kw_slots_are_empty(const kw_slot_set *set);
-
-#endif

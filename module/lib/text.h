@@ -1,6 +1,5 @@
 /* Borrowed strings, lists of them, and the numbers in them. A parser accepts any bytes. */
-#ifndef KW_MODULE_LIB_TEXT_H
-#define KW_MODULE_LIB_TEXT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -57,5 +56,3 @@ bool kw_text_to_integer(kw_text text, long long *integer);
 char *kw_format_integer(char *end, long long integer);
 /* Has the same result on every node, because the journal stores it. */
 uint32_t kw_text_hash(kw_text text);
-
-#endif

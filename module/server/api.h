@@ -2,8 +2,7 @@
  * The part of the Redis module API that keyway.so uses. Valkey exports the same functions under the same names.
  * The server passes a lookup function when it loads the module, so the module does not link against the server.
  */
-#ifndef KW_MODULE_SERVER_API_H
-#define KW_MODULE_SERVER_API_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -223,5 +222,3 @@ bool kw_api_has(rm_context *context, const char *name);
 /* The entry points that the server looks up. */
 __attribute__((visibility("default"))) int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc);
 __attribute__((visibility("default"))) int RedisModule_OnUnload(rm_context *context);
-
-#endif

@@ -1,6 +1,5 @@
 /* The server's strings, and the arguments of the command that the filter is inspecting. */
-#ifndef KW_MODULE_SERVER_ARGUMENTS_H
-#define KW_MODULE_SERVER_ARGUMENTS_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -36,5 +35,3 @@ static inline bool kw_argument_is(rm_command *command, int position, const char 
 static inline void kw_argument_replace(rm_command *command, int position, kw_text text) {
     rm.CommandFilterArgReplace(command, position, kw_string_new(text));
 }
-
-#endif

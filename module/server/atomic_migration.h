@@ -2,8 +2,7 @@
  * The servers' own atomic slot migration: its events, and the private messages of CLUSTER SYNCSLOTS. Redis and Valkey
  * have different protocols. meta/migration/atomic.c lists the tested releases.
  */
-#ifndef KW_MODULE_SERVER_ATOMIC_MIGRATION_H
-#define KW_MODULE_SERVER_ATOMIC_MIGRATION_H
+#pragma once
 
 #include "module/lib/slots.h"
 #include "module/server/api.h"
@@ -42,5 +41,3 @@ bool kw_atomic_prevent_takeover(bool on);
 bool kw_atomic_complete_on_replicas(rm_context *context, const char *job, const char *source, int first_slot);
 /* Keeps a promoted Redis replica from deleting keys because of an earlier job. */
 void kw_atomic_replace_last_job(rm_context *context);
-
-#endif

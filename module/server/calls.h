@@ -1,6 +1,5 @@
 /* Calls of the server's commands, and the state of the server that decides which calls are safe. */
-#ifndef KW_MODULE_SERVER_CALLS_H
-#define KW_MODULE_SERVER_CALLS_H
+#pragma once
 
 #include "module/lib/arena.h"
 #include "module/server/api.h"
@@ -30,5 +29,3 @@ static inline bool kw_server_is_busy(void) {
 static inline bool kw_server_is_replica(void) {
     return rm.GetContextFlags(kw_context) & RM_IS_REPLICA;
 }
-
-#endif

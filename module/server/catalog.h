@@ -1,6 +1,5 @@
 /* The server's commands, and the positions of their keys. */
-#ifndef KW_MODULE_SERVER_CATALOG_H
-#define KW_MODULE_SERVER_CATALOG_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -37,5 +36,3 @@ int *kw_catalog_keys(rm_string **argv, int argc, int *count);
 static inline bool kw_command_accepts(const kw_command_info *command, long long argc) {
     return command->arity > 0 ? argc == command->arity : argc >= -command->arity;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* What the server's clients are doing, as far as the module API does not tell. */
-#ifndef KW_MODULE_SERVER_CLIENTS_H
-#define KW_MODULE_SERVER_CLIENTS_H
+#pragma once
 
 #include "module/server/api.h"
 
@@ -22,5 +21,3 @@ void kw_pause_note_command(void);
 void kw_pause_on_loop(void);
 /* Returns true if such commands may not have run yet. */
 bool kw_pause_has_postponed(void);
-
-#endif

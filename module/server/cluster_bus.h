@@ -1,6 +1,5 @@
 /* Controls the server's cluster bus. The module API cannot, so this uses DEBUG. Failures are logged. */
-#ifndef KW_MODULE_SERVER_CLUSTER_BUS_H
-#define KW_MODULE_SERVER_CLUSTER_BUS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -8,5 +7,3 @@
 void kw_bus_close_links(const char *peer);
 /* Makes Valkey discard the messages that it receives, or stop doing so. Returns false on failure. */
 bool kw_bus_ignore(bool ignore);
-
-#endif

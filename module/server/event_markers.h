@@ -2,13 +2,10 @@
  * Markers that tell the proxies how to treat the next keyspace notifications (lua/scripts/event_markers.h). The server
  * delivers them in order with those notifications.
  */
-#ifndef KW_MODULE_SERVER_EVENT_MARKERS_H
-#define KW_MODULE_SERVER_EVENT_MARKERS_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
 
 /* Publishes a marker, on a primary in cluster mode. Calls no command. */
 void kw_mark_events(rm_context *context, kw_text marker);
-
-#endif

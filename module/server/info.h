@@ -1,6 +1,5 @@
 /* What the module reads from INFO. Each call builds a section of it. A missing number counts as 0. */
-#ifndef KW_MODULE_SERVER_INFO_H
-#define KW_MODULE_SERVER_INFO_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -35,5 +34,3 @@ bool kw_info_evicts_any_key(void);
 static inline bool kw_info_evicts_volatile_keys(kw_text memory) {
     return !kw_text_contains(memory, "\nmaxmemory:0\r") && kw_text_contains(memory, "\nmaxmemory_policy:volatile");
 }
-
-#endif

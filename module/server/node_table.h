@@ -1,6 +1,5 @@
 /* The server's table of cluster nodes: this node's ID and role, and the owners of the slots. */
-#ifndef KW_MODULE_SERVER_NODE_TABLE_H
-#define KW_MODULE_SERVER_NODE_TABLE_H
+#pragma once
 
 #include "module/lib/slots.h"
 
@@ -24,5 +23,3 @@ typedef struct {
 bool kw_node_table_read(kw_node_table *table, uint64_t bid, const char *peer);
 /* Runs the CLUSTER subcommand for each range of `slots` that is not in `except`. Returns false on failure. */
 bool kw_node_table_change(const char *verb, const kw_slot_set *slots, const kw_slot_set *except);
-
-#endif

@@ -1,6 +1,5 @@
 /* The private protocol between a primary and its replicas. A `command` is one that the filter is inspecting. */
-#ifndef KW_MODULE_SERVER_REPLICATION_H
-#define KW_MODULE_SERVER_REPLICATION_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -23,5 +22,3 @@ void kw_replication_void_ack(rm_command *replconf);
 bool kw_replication_set_note(const char *note);
 /* Removes the notes from a REPLCONF. Closes the connection instead if `accepts` returns false for one. */
 void kw_replication_take_notes(rm_command *replconf, bool (*accepts)(kw_text note));
-
-#endif

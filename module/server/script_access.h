@@ -1,6 +1,5 @@
 /* Keeps the clients' scripts from calling the module's commands. */
-#ifndef KW_MODULE_SERVER_SCRIPT_ACCESS_H
-#define KW_MODULE_SERVER_SCRIPT_ACCESS_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -13,5 +12,3 @@ rm_command_fn kw_restrict_command; /* KW.RESTRICT user secret */
 bool kw_script_access_register(rm_context *context, const char *name, rm_command_fn *run, const char *flags);
 /* Returns true if a script may use the module. Otherwise, replies with an error. `secret` may be empty. */
 bool kw_script_access_admit(rm_context *context, kw_text secret);
-
-#endif

@@ -1,6 +1,5 @@
 /* The server's settings: those in effect, those in its configuration file, and its default user. */
-#ifndef KW_MODULE_SERVER_SETTINGS_H
-#define KW_MODULE_SERVER_SETTINGS_H
+#pragma once
 
 #include "module/lib/text.h"
 
@@ -14,5 +13,3 @@ void kw_setting_prevent_elections(void);
 int kw_setting_saved_appendonly(const char *path);
 /* Returns true if the default user is disabled, and lacks permissions for some commands or keys. */
 bool kw_setting_default_user_is_locked_out(void);
-
-#endif

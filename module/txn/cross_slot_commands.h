@@ -2,8 +2,7 @@
  * Commands that no single node can run, written in terms of journaled calls. A handler returns its reply, and returns
  * at the first error, which includes KW_SUSPENDED. Its calls use RESP2, unless it returns their reply as it is.
  */
-#ifndef KW_MODULE_TXN_CROSS_SLOT_COMMANDS_H
-#define KW_MODULE_TXN_CROSS_SLOT_COMMANDS_H
+#pragma once
 
 #include "module/txn/steps_internal.h"
 
@@ -59,5 +58,3 @@ bool kw_publish_marker(kw_emulation *e, kw_text marker);
 kw_handler kw_emulate_rename, kw_emulate_copy, kw_emulate_store_range, kw_emulate_sort, kw_emulate_on_copies;
 /* Runs the command on a temporary key instead of all its keys. Returns the server's error, or else `otherwise`. */
 kw_text kw_check_arguments(kw_emulation *e, kw_text otherwise);
-
-#endif

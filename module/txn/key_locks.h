@@ -1,6 +1,5 @@
 /* The slots that have a lock hash, and the locks in them. */
-#ifndef KW_MODULE_TXN_KEY_LOCKS_H
-#define KW_MODULE_TXN_KEY_LOCKS_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -38,5 +37,3 @@ int kw_locks_count_parked(void); /* such slots */
 void kw_locks_on_config_change(void);
 /* Returns why the node cannot take locks now, as a status of KW.ENTER, or NULL. One reason is `reserved`. */
 const char *kw_lock_obstacle(bool reserved);
-
-#endif

@@ -1,6 +1,5 @@
 /* Commands that have passed the filter but have not run yet: those inside MULTI, and those of blocked clients. */
-#ifndef KW_MODULE_TXN_PENDING_COMMANDS_H
-#define KW_MODULE_TXN_PENDING_COMMANDS_H
+#pragma once
 
 #include "module/lib/text.h"
 #include "module/server/api.h"
@@ -34,5 +33,3 @@ void kw_waiter_set(uint64_t id, rm_string **argv, int argc);
 long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destination);
 /* Likewise for all keys that pass the test. */
 long long kw_waiters_unblock_all(rm_context *context, bool (*test)(kw_text key));
-
-#endif

@@ -1,6 +1,5 @@
 /* Numbers the rejected commands, so that a proxy can keep a pipeline in order. See docs/decisions/0001-order.md. */
-#ifndef KW_MODULE_TXN_REJECTION_NUMBERS_H
-#define KW_MODULE_TXN_REJECTION_NUMBERS_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -10,5 +9,3 @@ void kw_rejection_count_in(const int *slots, size_t count);
 void kw_rejection_count(int slot);
 /* Returns the number of the last rejection in the slot, or on the node for KW_NO_SLOT. It is 0 if there was none. */
 uint64_t kw_rejection_last(int slot);
-
-#endif

@@ -1,6 +1,5 @@
 /* Reservations keep younger transactions from taking locks, so that a waiting request does not starve. */
-#ifndef KW_MODULE_TXN_RESERVATIONS_H
-#define KW_MODULE_TXN_RESERVATIONS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -12,5 +11,3 @@
 void kw_reservation_set(int slot, uint64_t since_ms, uint64_t ttl_ms);
 /* Returns true if the slot or the node has a reservation that is older than `since_ms`. */
 bool kw_reservation_blocks(int slot, uint64_t since_ms);
-
-#endif

@@ -1,6 +1,5 @@
 /* The commands that run the steps of a transaction, and the calls of a hop's script. */
-#ifndef KW_MODULE_TXN_STEP_COMMANDS_H
-#define KW_MODULE_TXN_STEP_COMMANDS_H
+#pragma once
 
 #include "module/lib/arena.h"
 #include "module/server/api.h"
@@ -25,5 +24,3 @@ rm_command_fn kw_call_command; /* KW.CALL and KW.CALL_RO */
 bool kw_hop_divert_call(rm_command *command);
 /* Drops the hop if its script has ended without finishing it, as after SCRIPT KILL. */
 void kw_hop_check_script(void);
-
-#endif

@@ -8,8 +8,7 @@
  * The steps reach the server only through a table of functions. The simulator (tests/unit/cluster/test_txn_sim.c)
  * supplies its own. Main thread only.
  */
-#ifndef KW_MODULE_TXN_STEPS_H
-#define KW_MODULE_TXN_STEPS_H
+#pragma once
 
 #include "module/lib/arena.h"
 #include "module/server/catalog.h"
@@ -95,5 +94,3 @@ bool kw_step_call_writes(const kw_step *step, const kw_command_info *command);
 
 /* Drops a paused step without a reply. */
 void kw_step_free(kw_step *step);
-
-#endif

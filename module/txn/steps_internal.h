@@ -18,8 +18,7 @@
  * DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key
  * whose expiration is suspended.
  */
-#ifndef KW_MODULE_TXN_STEPS_INTERNAL_H
-#define KW_MODULE_TXN_STEPS_INTERNAL_H
+#pragma once
 
 #include "module/lib/assert.h"
 #include "module/lib/resp.h"
@@ -311,5 +310,3 @@ void kw_loop_prefetch(kw_hop *h, kw_text key);
 bool kw_needs_emulation(kw_list argv, const kw_command_info *command);
 /* Runs a command as journaled calls, and returns its reply. `is_top_level` is false for the call of a script. */
 kw_text kw_emulate(kw_hop *h, kw_list argv, kw_keys keys, bool writes, bool is_top_level);
-
-#endif

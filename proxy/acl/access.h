@@ -2,8 +2,7 @@
  * Enforces a user's ACL permissions and quotas, and handles logins. Only sessions marked `checked` need these checks.
  * They see the arguments as the client sent them, before key mapping and planning. Call on the worker's thread.
  */
-#ifndef KW_PROXY_ACL_ACCESS_H
-#define KW_PROXY_ACL_ACCESS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -57,5 +56,3 @@ bool kw_access_login(struct kw_session *session, const struct kw_arg *command, c
 void kw_acl_log(struct kw_session *session, const struct kw_verdict *verdict, bool in_script);
 /* Records a failed login and delays the client's next command. */
 void kw_acl_log_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name);
-
-#endif

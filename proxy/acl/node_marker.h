@@ -6,8 +6,7 @@
  * The marker is a function library, keyway_users, for the reasons in proxy/keyspace/settings_check.h. FUNCTION FLUSH
  * removes it, so it is rewritten every few seconds. Call on the main thread.
  */
-#ifndef KW_PROXY_ACL_NODE_MARKER_H
-#define KW_PROXY_ACL_NODE_MARKER_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -30,5 +29,3 @@ void kw_users_mark_set(struct kw_users_mark *mark, bool marked);
 
 /* Polls the shards until at least one replies, then calls `fn`. Further calls do not restart a read in progress. */
 void kw_users_mark_read(struct kw_users_mark *mark);
-
-#endif

@@ -8,8 +8,7 @@
  *
  * Call on the main thread.
  */
-#ifndef KW_PROXY_ACL_USER_STORE_H
-#define KW_PROXY_ACL_USER_STORE_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -82,5 +81,3 @@ bool kw_users_save(const char *aclfile, const struct kw_users *users);
 /* Validates the configured users. Returns false after printing an error. Warns about names that only nodes can confirm.
  */
 bool kw_user_store_check(const struct kw_settings *settings);
-
-#endif

@@ -2,8 +2,7 @@
  * A point-in-time view of the proxy for metrics and the status page. It is collected on demand from each worker in
  * turn, from the Redis nodes and from the metadata service. Main thread only.
  */
-#ifndef KW_PROXY_ADMIN_SNAPSHOT_H
-#define KW_PROXY_ADMIN_SNAPSHOT_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -72,5 +71,3 @@ long long kw_snapshot_link_up(const struct kw_snapshot *snapshot, unsigned node)
 
 /* metrics.c: writes the metrics that docs/reference/metrics.md lists. */
 void kw_metrics_write(struct kw_exposition *e, const struct kw_snapshot *snapshot);
-
-#endif

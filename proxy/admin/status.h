@@ -2,8 +2,7 @@
  * Serves the proxy's `metrics-port` (base/status/site.h) and sends reports for the metadata service's status page. Main
  * thread only; workers just add their counters to a snapshot.
  */
-#ifndef KW_PROXY_ADMIN_STATUS_H
-#define KW_PROXY_ADMIN_STATUS_H
+#pragma once
 
 #include <uv.h>
 
@@ -38,5 +37,3 @@ void kw_status_report(void *ctx);
 void kw_status_close(struct kw_status *status);
 /* Call after the event loop has exited. */
 void kw_status_free(struct kw_status *status);
-
-#endif

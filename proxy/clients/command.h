@@ -1,6 +1,5 @@
 /* What other files need of the CLIENT command. */
-#ifndef KW_PROXY_CLIENTS_COMMAND_H
-#define KW_PROXY_CLIENTS_COMMAND_H
+#pragma once
 
 #include "proxy/meta/call.h"
 
@@ -9,5 +8,3 @@ extern const struct kw_peer_command kw_client_unblock_command; /* in unblock.c *
 
 /* Runs a CLIENT command, in RESP, that another proxy has received. Ignores an unknown one. Main thread. */
 void kw_clients_answer(struct kw_server *server, uint64_t question_id, struct kw_arg question);
-
-#endif

@@ -2,8 +2,7 @@
  * Formats the lines of CLIENT LIST and KEYWAY CLIENTS. CLIENT LIST uses the same fields and order as the Redis nodes
  * (struct kw_server_profile), while KEYWAY CLIENTS has its own. Call on the session's worker thread.
  */
-#ifndef KW_PROXY_CLIENTS_FIELDS_H
-#define KW_PROXY_CLIENTS_FIELDS_H
+#pragma once
 
 #include <stddef.h>
 
@@ -35,5 +34,3 @@ void kw_client_fields_print(const struct kw_client_fields *fields, const struct 
 
 /* Returns the value of a field that is not a number, or NULL if it is empty. The result may be in `buffer`. */
 const char *kw_client_field_text(const struct kw_session *session, const char *name, char buffer[KW_ADDRESS_TEXT_SIZE]);
-
-#endif

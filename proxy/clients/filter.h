@@ -2,8 +2,7 @@
  * Filters for CLIENT LIST and CLIENT KILL. A client must match all conditions. The accepted syntax follows the Redis
  * nodes' version. Parsing is safe on any thread; matching must run on the session's thread.
  */
-#ifndef KW_PROXY_CLIENTS_FILTER_H
-#define KW_PROXY_CLIENTS_FILTER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -61,5 +60,3 @@ void kw_client_filter_addr(struct kw_client_filter *filter, const struct kw_arg 
 /* Returns true if `session` matches. `caller_id` is the ID of the client that sent the command. */
 bool kw_client_filter_match(const struct kw_client_filter *filter, const struct kw_session *session,
                             uint64_t caller_id);
-
-#endif

@@ -3,8 +3,7 @@
  * in its session's input buffer and blocks the commands after it. When the pause ends, each worker resumes its sessions
  * in one pass.
  */
-#ifndef KW_PROXY_CLIENTS_PAUSE_H
-#define KW_PROXY_CLIENTS_PAUSE_H
+#pragma once
 
 #include "proxy/meta/call.h"
 
@@ -18,5 +17,3 @@ bool kw_pause_defer(const struct kw_call *call);
 /* Initialize and close the worker's pause expiry timer. */
 void kw_pause_worker_init(struct kw_worker *worker);
 void kw_pause_worker_close(struct kw_worker *worker);
-
-#endif

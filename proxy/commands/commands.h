@@ -1,6 +1,5 @@
 /* What the files of this directory share. They serve the commands that belong to no other feature. */
-#ifndef KW_PROXY_COMMANDS_COMMANDS_H
-#define KW_PROXY_COMMANDS_COMMANDS_H
+#pragma once
 
 #include "proxy/session/call.h"
 
@@ -14,5 +13,3 @@ struct kw_local_address {
 
 /* Gets the address that the client connected to. Defined in cluster.c. */
 void kw_local_address_get(struct kw_session *session, struct kw_local_address *address);
-
-#endif

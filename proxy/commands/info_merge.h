@@ -3,8 +3,7 @@
  * result matches the servers' version. Later values are combined by a per-field rule. The caller then overrides the
  * fields that describe the proxy. No I/O.
  */
-#ifndef KW_PROXY_COMMANDS_INFO_MERGE_H
-#define KW_PROXY_COMMANDS_INFO_MERGE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -44,5 +43,3 @@ void kw_info_merge_print(const struct kw_info_merge *merge, struct kw_str *out);
 
 /* Returns true if the INFO arguments include `section`, ignoring case. */
 bool kw_info_has_section(const struct kw_arg *argv, size_t count, const char *section);
-
-#endif

@@ -3,8 +3,7 @@
  * line. Lines are batched per loop iteration and sent as one message to each worker that has monitors. The calls
  * that a script makes are not shown, because only its node sees them.
  */
-#ifndef KW_PROXY_COMMANDS_MONITOR_H
-#define KW_PROXY_COMMANDS_MONITOR_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -51,5 +50,3 @@ bool kw_monitor_run(struct kw_call *call);
 /* Shows the command in worker->argv, whose large value is being uploaded. Monitors see only the size of that. */
 void kw_monitor_show_streamed(struct kw_session *session, const struct kw_command *cmd,
                               const struct kw_request_parse *parse);
-
-#endif

@@ -1,6 +1,5 @@
 /* What WAIT knows about a client's earlier writes. Worker thread only. */
-#ifndef KW_PROXY_COMMANDS_WAIT_H
-#define KW_PROXY_COMMANDS_WAIT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -15,5 +14,3 @@ void kw_wait_on_writes_lost(struct kw_worker *worker, uint64_t ranges);
 bool kw_wait_may_have_lost(const struct kw_pipeline *pipeline);
 /* For a hot restart: connects to the primaries if the client has written, in order to notice their restarts. */
 void kw_wait_watch_primaries(const struct kw_pipeline *pipeline);
-
-#endif

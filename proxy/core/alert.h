@@ -3,8 +3,7 @@
  * (upstream/long_scripts.h). Every command checks them.
  * They share one word that is almost always zero, so the fast path costs one load and one branch.
  */
-#ifndef KW_PROXY_CORE_ALERT_H
-#define KW_PROXY_CORE_ALERT_H
+#pragma once
 
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -30,5 +29,3 @@ struct kw_alert {
 static inline uint32_t kw_alert_flags(const struct kw_alert *alert) {
     return atomic_load_explicit(&alert->flags, memory_order_relaxed);
 }
-
-#endif

@@ -4,8 +4,7 @@
  * optimization makes each call direct. On the request path, a flag guards each, so a plain GET reaches none.
  * Worker thread only.
  */
-#ifndef KW_PROXY_CORE_FEATURES_H
-#define KW_PROXY_CORE_FEATURES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -110,5 +109,3 @@ struct kw_features {
 };
 
 extern const struct kw_features kw_features;
-
-#endif

@@ -3,8 +3,7 @@
  * sketch (base/metrics/sketch.h) and slot counters, for the current and the previous 30-second period. A ranking merges
  * all workers.
  */
-#ifndef KW_PROXY_CORE_HOT_KEYS_H
-#define KW_PROXY_CORE_HOT_KEYS_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -72,5 +71,3 @@ void kw_hot_ranking_add(struct kw_hot_ranking *ranking, const struct kw_hot_keys
 void kw_hot_ranking_print(const struct kw_hot_ranking *ranking, enum kw_hot_kind kind, size_t limit, int resp,
                           struct kw_str *out);
 void kw_hot_ranking_deinit(struct kw_hot_ranking *ranking);
-
-#endif

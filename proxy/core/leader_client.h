@@ -2,8 +2,7 @@
  * A worker's connection to the metadata leader, shared by its clients for LOCK and SESSION. Slot maps and settings
  * arrive separately, through meta/sync.h. Worker thread only.
  */
-#ifndef KW_PROXY_CORE_LEADER_CLIENT_H
-#define KW_PROXY_CORE_LEADER_CLIENT_H
+#pragma once
 
 #include "meta/client/meta_client.h"
 
@@ -17,5 +16,3 @@ void kw_worker_leader_close(struct kw_worker *worker);
 
 /* Sends KEYWAY `subcommand` with up to three numbers. Delivery is best effort, so use it only for periodic reports. */
 void kw_worker_leader_notify(struct kw_worker *worker, const char *subcommand, const unsigned *numbers, size_t count);
-
-#endif

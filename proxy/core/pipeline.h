@@ -5,8 +5,7 @@
  *   queue    all requests, in reply order
  *   active   the requests for nodes, in arrival order; request/order.c uses it to decide which may be sent
  */
-#ifndef KW_PROXY_CORE_PIPELINE_H
-#define KW_PROXY_CORE_PIPELINE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -142,5 +141,3 @@ extern const struct kw_pipeline_client kw_pipeline_client;
 
 /* Schedules the pipeline for the end of this loop iteration, to write replies and retry parked requests. */
 void kw_pipeline_wake(struct kw_pipeline *pipeline);
-
-#endif

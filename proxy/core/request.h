@@ -12,8 +12,7 @@
  * A parked request is waiting to be sent or resent. pipeline->queue links a client's commands in reply order.
  * pipeline->active links the requests for nodes, including parts, in arrival order.
  */
-#ifndef KW_PROXY_CORE_REQUEST_H
-#define KW_PROXY_CORE_REQUEST_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -320,5 +319,3 @@ long long kw_take_header(struct kw_worker *worker, struct kw_outq *q, char type)
 
 /* Returns the size of the first element, or 0 if it is incomplete. */
 size_t kw_element_bytes(const struct kw_outq *q);
-
-#endif

@@ -2,8 +2,7 @@
  * The per-slot tables that a worker uses to route and order requests. They are embedded in struct kw_worker because
  * every request reads them. Only the worker's thread uses them.
  */
-#ifndef KW_PROXY_CORE_ROUTING_H
-#define KW_PROXY_CORE_ROUTING_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -65,5 +64,3 @@ struct kw_order_pass {
     bool group_free;                /* no request precedes the first of these parts */
     const struct kw_request *seen;  /* the most recent request; NULL: none */
 };
-
-#endif

@@ -2,8 +2,7 @@
  * State shared by all threads: the current limits, the workers, known scripts, subscriptions and the main thread's
  * mailbox. process.c initializes it before the workers start. The functions are thread-safe unless noted.
  */
-#ifndef KW_PROXY_CORE_SERVER_H
-#define KW_PROXY_CORE_SERVER_H
+#pragma once
 
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -173,5 +172,3 @@ void kw_server_broadcast(struct kw_server *server, kw_thread_fn *fn, void *ctx);
  */
 void kw_server_walk(struct kw_server *server, struct kw_mailbox *home, kw_thread_fn *visit, kw_thread_fn *done,
                     void *ctx);
-
-#endif

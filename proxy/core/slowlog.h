@@ -4,8 +4,7 @@
  *
  * A stalled node makes many requests slow at once, so entries are stored raw and formatted only when they are read.
  */
-#ifndef KW_PROXY_CORE_SLOWLOG_H
-#define KW_PROXY_CORE_SLOWLOG_H
+#pragma once
 
 #include <stdint.h>
 
@@ -78,5 +77,3 @@ struct kw_slow_list {
 /* Merges in copies of a log's entries and keeps the newest `limit`. Call it on the thread that owns the log. */
 void kw_slow_list_add(struct kw_slow_list *list, const struct kw_slowlog *log, size_t limit);
 void kw_slow_list_deinit(struct kw_slow_list *list);
-
-#endif

@@ -2,8 +2,7 @@
  * Per-worker counters. Only the worker writes them, so the request path needs no locks or atomics. Totals are computed
  * by visiting each worker (request/async.h).
  */
-#ifndef KW_PROXY_CORE_STATS_H
-#define KW_PROXY_CORE_STATS_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -112,5 +111,3 @@ void kw_history_record(struct kw_history *history, struct kw_stats *stats, uint6
 
 /* Writes a RESP3 map: `step` in seconds, and `points`, oldest first, each [commands, errors, p50, p99] of a step. */
 void kw_history_print(struct kw_history *history, uint64_t now_us, struct kw_str *out);
-
-#endif

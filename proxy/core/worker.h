@@ -4,8 +4,7 @@
  *
  * Each loop iteration reads and processes all available input, then writes once to each socket that has output.
  */
-#ifndef KW_PROXY_CORE_WORKER_H
-#define KW_PROXY_CORE_WORKER_H
+#pragma once
 
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -195,5 +194,3 @@ bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc);
 static inline void kw_worker_arm_retry(struct kw_worker *worker) {
     worker->dispatch.retry_wanted = true;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* The one check that every command passes, whether it is forwarded, planned, queued or streamed. Worker thread only. */
-#ifndef KW_PROXY_DISPATCH_ADMISSION_H
-#define KW_PROXY_DISPATCH_ADMISSION_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -30,5 +29,3 @@ bool kw_command_fail(struct kw_session *session, const struct kw_command *cmd, c
 
 /* Returns true during an EXEC that runs in steps. Each dispatches it again, which must not reject or pause it. */
 bool kw_command_is_in_exec(const struct kw_session *session);
-
-#endif

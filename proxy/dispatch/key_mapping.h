@@ -3,8 +3,7 @@
  * (cluster/keyspace/numbered_databases.h), and sometimes as a different command. proxy/request/reply_names.h maps the
  * replies. Call on the worker's thread.
  */
-#ifndef KW_PROXY_DISPATCH_KEY_MAPPING_H
-#define KW_PROXY_DISPATCH_KEY_MAPPING_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -84,5 +83,3 @@ bool kw_map_by_rule(struct kw_mapping *mapping);
 
 /* The mapper for most commands: renames the declared keys. */
 bool kw_map_keys(struct kw_mapping *mapping);
-
-#endif

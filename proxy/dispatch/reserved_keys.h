@@ -2,8 +2,7 @@
  * Rejects reserved key names in database 0: the stored names of keys in numbered databases, and Keyway's internal keys.
  * Call on the worker's thread.
  */
-#ifndef KW_PROXY_DISPATCH_RESERVED_KEYS_H
-#define KW_PROXY_DISPATCH_RESERVED_KEYS_H
+#pragma once
 
 #include <stdbool.h>
 #include <string.h>
@@ -58,5 +57,3 @@ static inline bool kw_names_reserved(const struct kw_session *session, const str
                                      struct kw_str *error) {
     return kw_names_may_be_reserved(cmd, argv, plan) && kw_names_reserved_slow(session, cmd, argv, argc, plan, error);
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Plans each client command, then forwards it to the nodes or replies directly. Worker thread only. */
-#ifndef KW_PROXY_DISPATCH_RUN_H
-#define KW_PROXY_DISPATCH_RUN_H
+#pragma once
 
 #include "proxy/session/call.h"
 
@@ -28,5 +27,3 @@ kw_stage kw_command_run_named;   /* queues the command, or plans and runs it */
 struct kw_request *kw_command_enqueue(struct kw_session *session, const struct kw_command *cmd, int slot);
 /* Sends `req`, which is in the session's queue, with a copy of `frame`. Fails it if memory is exhausted. */
 void kw_command_send(struct kw_session *session, struct kw_request *req, const struct kw_str *frame);
-
-#endif

@@ -1,6 +1,5 @@
 /* Workarounds for commands that a server would mishandle behind a proxy. Call on the worker's thread. */
-#ifndef KW_PROXY_DISPATCH_SERVER_QUIRKS_H
-#define KW_PROXY_DISPATCH_SERVER_QUIRKS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -32,5 +31,3 @@ void kw_script_wrap_encode(struct kw_str *out, const struct kw_command *cmd, con
 
 /* Returns true after rejecting a SET, whose arguments are in worker->argv, because a node would reply to it twice. */
 bool kw_command_rejects_digest(struct kw_session *session, const struct kw_command *cmd, size_t argc);
-
-#endif

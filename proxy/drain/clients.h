@@ -1,6 +1,5 @@
 /* The closing phase of a drain, in which a worker redirects or closes its clients. See drain.h. */
-#ifndef KW_PROXY_DRAIN_CLIENTS_H
-#define KW_PROXY_DRAIN_CLIENTS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -30,5 +29,3 @@ bool kw_drain_step(struct kw_worker *worker);
 bool kw_moving_send(struct kw_session *session, const struct kw_drain_plan *plan);
 /* Call it before a command that adds connection state. After MOVING, it returns true and writes `error`. */
 bool kw_moving_rejects_state(const struct kw_session *session, struct kw_str *error);
-
-#endif

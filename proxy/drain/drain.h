@@ -6,8 +6,7 @@
  *
  * The current phase is in server->drain_phase. Main thread only.
  */
-#ifndef KW_PROXY_DRAIN_DRAIN_H
-#define KW_PROXY_DRAIN_DRAIN_H
+#pragma once
 
 #include <uv.h>
 
@@ -45,5 +44,3 @@ void kw_drain_close(struct kw_drain *drain);
 
 /* KEYWAY DRAIN. These run on a worker. */
 kw_command_handler kw_cmd_keyway_drain_start, kw_cmd_keyway_drain_status, kw_cmd_keyway_drain_cancel;
-
-#endif

@@ -1,6 +1,5 @@
 /* Handlers for KEYWAY FAMILY. See proxy/session/call.h. */
-#ifndef KW_PROXY_FAMILIES_COMMAND_H
-#define KW_PROXY_FAMILIES_COMMAND_H
+#pragma once
 
 #include "proxy/session/call.h"
 
@@ -8,5 +7,3 @@ kw_command_handler kw_cmd_keyway_family_list, kw_cmd_keyway_family_change, kw_cm
 
 /* Reports the worker's changed counters to the metadata service every two seconds. Call it on each tick. */
 void kw_family_stats_tick(struct kw_worker *worker);
-
-#endif

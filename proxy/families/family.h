@@ -1,6 +1,5 @@
 /* Applies key families (cluster/keyspace/family.h) to commands in database 0. Call on the worker's thread. */
-#ifndef KW_PROXY_FAMILIES_FAMILY_H
-#define KW_PROXY_FAMILIES_FAMILY_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -14,5 +13,3 @@ bool kw_family_map(struct kw_mapping *mapping);
 
 /* Makes the call as durable as the family of `name` requires, for a key that it writes from another database. */
 void kw_family_require_replicas(struct kw_worker *worker, struct kw_call *call, const struct kw_arg *name);
-
-#endif

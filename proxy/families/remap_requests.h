@@ -3,12 +3,9 @@
  * that it has not run, it is withdrawn (request/active.h), and keeps its place in the client's queue. At the head of
  * the queue, it is replaced by the client's command, which may take another route now. Worker thread only.
  */
-#ifndef KW_PROXY_FAMILIES_REMAP_REQUESTS_H
-#define KW_PROXY_FAMILIES_REMAP_REQUESTS_H
+#pragma once
 
 struct kw_session;
 
 /* Resends what has been withdrawn of the client's first request. Call it while pipeline->has_outdated is set. */
 void kw_replay(struct kw_session *session);
-
-#endif

@@ -3,8 +3,7 @@
  * ones are mapped again if the nodes reject them (proxy/families/remap_requests.h). Call on the main thread, unless
  * noted.
  */
-#ifndef KW_PROXY_FAMILIES_SWITCH_H
-#define KW_PROXY_FAMILIES_SWITCH_H
+#pragma once
 
 #include "proxy/meta/families.h"
 
@@ -23,5 +22,3 @@ void kw_family_switch_apply(struct kw_server *server, const struct kw_stored_fam
 void kw_family_switch_start(struct kw_worker *worker);
 /* Asks a node for newer families while the metadata service is silent. Call it on each of the worker's ticks. */
 void kw_family_switch_tick(struct kw_worker *worker);
-
-#endif

@@ -1,6 +1,5 @@
 /* Commands that act on an entire database or move keys to another one. Call on the worker's thread. */
-#ifndef KW_PROXY_KEYSPACE_DATABASE_H
-#define KW_PROXY_KEYSPACE_DATABASE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -55,5 +54,3 @@ kw_stage kw_copy_run_renamed;
  */
 bool kw_copy_as_script(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct kw_str *call,
                        unsigned slots[2], struct kw_str *error);
-
-#endif

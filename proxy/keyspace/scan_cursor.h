@@ -9,8 +9,7 @@
  *
  * No I/O. Thread-safe.
  */
-#ifndef KW_PROXY_KEYSPACE_SCAN_CURSOR_H
-#define KW_PROXY_KEYSPACE_SCAN_CURSOR_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -58,5 +57,3 @@ void kw_scan_cursor_restore_layout(struct kw_scan_cursor *cursor, const struct k
  * same migration is therefore the last.
  */
 bool kw_scan_cursor_finish_round(struct kw_scan_cursor *cursor, const struct kw_scan_slots *slots);
-
-#endif

@@ -6,8 +6,7 @@
  * The settings are stored in a function library, keyway_names. A library is replicated and backed up, but unlike a key
  * it is never counted, evicted or removed by FLUSHALL. Call on the main thread.
  */
-#ifndef KW_PROXY_KEYSPACE_SETTINGS_CHECK_H
-#define KW_PROXY_KEYSPACE_SETTINGS_CHECK_H
+#pragma once
 
 #include <uv.h>
 
@@ -27,5 +26,3 @@ struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_top
 
 /* Cancels the check if it is still running, and frees it. Accepts NULL. */
 void kw_fingerprint_free(struct kw_fingerprint *check);
-
-#endif

@@ -14,8 +14,7 @@
  *
  * Worker thread only.
  */
-#ifndef KW_PROXY_LOCKS_FENCE_GATE_H
-#define KW_PROXY_LOCKS_FENCE_GATE_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -45,5 +44,3 @@ bool kw_fence_check_reply(struct kw_link *link, struct kw_request *req);
 
 /* Turns the reply to EXEC into the client's reply by removing the verdict. Returns false if memory is exhausted. */
 bool kw_fence_unwrap_reply(struct kw_request *req);
-
-#endif

@@ -5,8 +5,7 @@
  * no special handling. Outside MULTI, it gets an implicit transaction. At EXEC, the queued commands are rewritten as
  * proxy/locks/fence_gate.h describes. Call on the worker's thread.
  */
-#ifndef KW_PROXY_LOCKS_FENCED_COMMAND_H
-#define KW_PROXY_LOCKS_FENCED_COMMAND_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -45,5 +44,3 @@ bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence,
 
 /* Undoes kw_fenced_rewrite(): adds "FENCED lock token" to `prefix`, and appends the request's unfenced commands. */
 void kw_fenced_restore(const struct kw_request *req, struct kw_args *prefix, struct kw_str *frames);
-
-#endif

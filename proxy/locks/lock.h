@@ -1,6 +1,5 @@
 /* Forwards LOCK and SESSION to the metadata service, and renews per-connection leases. Call on the worker's thread. */
-#ifndef KW_PROXY_LOCKS_LOCK_H
-#define KW_PROXY_LOCKS_LOCK_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -46,5 +45,3 @@ void kw_lock_each_session(const struct kw_session *session, void (*visit)(void *
                           void *ctx);
 /* Takes over the renewal of a lock session from another process, and renews it now. */
 void kw_lock_restore_session(struct kw_session *session, const struct kw_lock_session *lock_session);
-
-#endif

@@ -2,8 +2,7 @@
  * Lock emulation for existing lock libraries (docs/develop/locks.md). Commands on keys under `lock-prefix` run in the
  * metadata service (meta/locks/prefix/state/emulation.h) instead of on a shard. Call on the worker's thread.
  */
-#ifndef KW_PROXY_LOCKS_PREFIX_EMULATION_H
-#define KW_PROXY_LOCKS_PREFIX_EMULATION_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -23,5 +22,3 @@ bool kw_emulation_dispatch(struct kw_call *call);
 
 /* Logs a rejection of a command on the prefix, because some libraries swallow all errors. */
 void kw_emulation_log_rejection(struct kw_session *session, const char *reply, size_t len);
-
-#endif

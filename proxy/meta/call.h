@@ -1,6 +1,5 @@
 /* Sends commands to the metadata service, and through it to the other proxies. Worker thread, unless noted. */
-#ifndef KW_PROXY_META_CALL_H
-#define KW_PROXY_META_CALL_H
+#pragma once
 
 #include "proxy/request/async.h"
 #include "proxy/session/call.h"
@@ -81,5 +80,3 @@ void kw_peers_answer(struct kw_server *server, uint64_t question_id, struct kw_a
 void kw_peer_task_done(struct kw_worker *home, void *ctx);
 /* Records why the results may be incomplete. `reason` is copied, and follows "because" in messages. */
 void kw_peer_task_doubt(struct kw_peer_task *task, const char *reason);
-
-#endif

@@ -2,8 +2,7 @@
  * Cluster-wide settings from the metadata service. They override this proxy's own configuration until they are removed
  * there. Main thread.
  */
-#ifndef KW_PROXY_META_CLUSTER_SETTINGS_H
-#define KW_PROXY_META_CLUSTER_SETTINGS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -28,5 +27,3 @@ bool kw_overrides_include(const struct kw_overrides *overrides, const char *name
 
 /* Returns a copy of the local value, which the caller frees. Returns NULL if it is empty or the service has a value. */
 char *kw_overrides_local_value(struct kw_overrides *overrides, const char *name);
-
-#endif

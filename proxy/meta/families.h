@@ -5,8 +5,7 @@
  * A starting proxy exits if its configured families differ from the cluster's. If it has none, it adopts the cluster's.
  * Call on the main thread.
  */
-#ifndef KW_PROXY_META_FAMILIES_H
-#define KW_PROXY_META_FAMILIES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -52,5 +51,3 @@ void kw_family_sync_close(struct kw_family_sync *sync);
 
 /* Returns true if the service has replied in the last few seconds. Thread-safe. */
 bool kw_families_are_confirmed(const struct kw_server *server);
-
-#endif

@@ -1,6 +1,5 @@
 /* Reports the latency of requests during a slot migration, so that the leader can throttle it. Worker thread only. */
-#ifndef KW_PROXY_META_MIGRATION_LATENCY_H
-#define KW_PROXY_META_MIGRATION_LATENCY_H
+#pragma once
 
 #include "proxy/core/worker.h"
 
@@ -13,5 +12,3 @@ struct kw_migration_latency {
 
 /* Call it on every tick. `active` counts the clients that sent something in the last second or two. */
 void kw_migration_latency_tick(struct kw_migration_latency *latency, struct kw_worker *worker, size_t active);
-
-#endif

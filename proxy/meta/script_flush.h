@@ -2,8 +2,7 @@
  * Applies any proxy's SCRIPT FLUSH to this one. It clears the script cache, and acknowledges the flush to the metadata
  * service once no worker can store a flushed script again. Call on the main thread.
  */
-#ifndef KW_PROXY_META_SCRIPT_FLUSH_H
-#define KW_PROXY_META_SCRIPT_FLUSH_H
+#pragma once
 
 #include <stdint.h>
 #include <uv.h>
@@ -18,5 +17,3 @@ struct kw_flush *kw_flush_new(uv_loop_t *loop, struct kw_server *server, struct 
 void kw_flush_apply(struct kw_flush *flush, uint64_t version);
 /* Call after the workers have stopped. The loop frees the memory. */
 void kw_flush_close(struct kw_flush *flush);
-
-#endif

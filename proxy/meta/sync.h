@@ -3,8 +3,7 @@
  * settings, registers this proxy, and sends commands. If no metadata node responds, the last map stays a hint, because
  * it is the only record of a primary whose address another node has taken. Any later epoch overrides it.
  */
-#ifndef KW_PROXY_META_SYNC_H
-#define KW_PROXY_META_SYNC_H
+#pragma once
 
 #include <uv.h>
 
@@ -87,5 +86,3 @@ void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out);
 
 /* Closes the connection. `closed` runs from the loop, when all memory is freed. Main thread. */
 void kw_meta_sync_close(struct kw_meta_sync *sync, void (*closed)(void *ctx), void *ctx);
-
-#endif

@@ -3,8 +3,7 @@
  * ... EXEC in one piece. Other clients' commands therefore cannot interleave on a shared connection, and a rejected
  * transaction can be retried. Worker thread only.
  */
-#ifndef KW_PROXY_MULTI_MULTI_H
-#define KW_PROXY_MULTI_MULTI_H
+#pragma once
 
 #include "proxy/session/call.h"
 
@@ -16,5 +15,3 @@ kw_stage kw_multi_exec_in_steps;
 
 /* Runs or queues a FENCED command. Overwrites worker->argv. */
 kw_stage kw_multi_run_fenced;
-
-#endif

@@ -4,8 +4,7 @@
  * keys: before it if they were queued first and nothing is watched, otherwise after it. All replies are merged into one
  * array in queue order. Use only on the worker's thread.
  */
-#ifndef KW_PROXY_MULTI_NON_ATOMIC_H
-#define KW_PROXY_MULTI_NON_ATOMIC_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -40,5 +39,3 @@ enum kw_non_atomic_status {
 /* Runs one command outside the transaction. Returns false if it must wait. */
 typedef bool kw_non_atomic_run_fn(struct kw_session *session, const struct kw_frame_source *frame);
 enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run);
-
-#endif

@@ -4,8 +4,7 @@
  * for the difference. Another node than the channel's knows no subscribers, so a transaction there counts only this
  * proxy's clients. Counts inside scripts and cross-slot transactions are not corrected here. Worker thread only.
  */
-#ifndef KW_PROXY_PUBSUB_COUNT_REPLIES_H
-#define KW_PROXY_PUBSUB_COUNT_REPLIES_H
+#pragma once
 
 #include <stddef.h>
 
@@ -23,5 +22,3 @@ void kw_publish_correct_count(struct kw_link *link, struct kw_request *req);
 
 /* Returns the slot that serves the first message among an EXEC's commands, or -1. */
 int kw_publish_first_slot(const struct kw_worker *worker, const struct kw_request *req, const struct kw_str *frames);
-
-#endif

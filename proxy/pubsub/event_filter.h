@@ -8,8 +8,7 @@
  * A notification that cannot be classified yet is queued, and so are all later ones, to preserve their order. If its
  * input never arrives, it is delivered. Worker thread only.
  */
-#ifndef KW_PROXY_PUBSUB_EVENT_FILTER_H
-#define KW_PROXY_PUBSUB_EVENT_FILTER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -50,5 +49,3 @@ void kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us);
 
 /* Returns the next notification to deliver, or NULL. The caller frees it. */
 struct kw_notification *kw_event_filter_next(struct kw_event_filter *filter);
-
-#endif

@@ -5,8 +5,7 @@
  * subscribe to `__keyspace@3__:foo`. The worker subscribes to a channel or pattern that covers the client's, translates
  * each notification, and then matches it against the client's own channel or pattern. Worker thread only.
  */
-#ifndef KW_PROXY_PUBSUB_KEYSPACE_EVENTS_H
-#define KW_PROXY_PUBSUB_KEYSPACE_EVENTS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -61,5 +60,3 @@ bool kw_notification_translate(const struct kw_notification *notification, unsig
 
 /* Reads "LENGTH:BYTES" from the start of `text` into `out`, and advances `text`. Returns false if it is malformed. */
 bool kw_notify_take_counted(struct kw_arg *text, struct kw_arg *out);
-
-#endif

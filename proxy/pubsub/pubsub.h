@@ -10,8 +10,7 @@
  * its slot. After a failover, a slot migration or a lost connection, the worker resubscribes before it drops the old
  * subscription.
  */
-#ifndef KW_PROXY_PUBSUB_PUBSUB_H
-#define KW_PROXY_PUBSUB_PUBSUB_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -102,5 +101,3 @@ void kw_pubsub_tick(struct kw_pubsub *pubsub);
 
 /* Requests lock events from the leader if any name starts with __lock__:. Call on (P)SUBSCRIBE. */
 void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count);
-
-#endif

@@ -1,7 +1,6 @@
 /* Private state shared by pubsub.c (clients), topic.c, channel_routing.c and owner_change.c (placement), and feed.c
  * (connections). */
-#ifndef KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
-#define KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
+#pragma once
 
 #include <stdint.h>
 #include <sys/queue.h>
@@ -244,5 +243,3 @@ void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *chan
 void kw_pubsub_unsubscribing_step(struct kw_unsubscribing *unsubscribing);
 /* Replies to the clients that were waiting for the topic to become ready. */
 void kw_pubsub_ready(struct kw_topic *topic);
-
-#endif

@@ -3,8 +3,7 @@
  * without the module, and other shards than the channel's. A mutex protects the counts. Message delivery does not use
  * them.
  */
-#ifndef KW_PROXY_PUBSUB_RECEIVERS_H
-#define KW_PROXY_PUBSUB_RECEIVERS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -47,5 +46,3 @@ void kw_receivers_sample(struct kw_receivers *receivers, const struct kw_arg *ca
 
 /* Returns the number of names of that kind that this proxy's clients are subscribed to. Any thread. */
 size_t kw_receivers_count(struct kw_receivers *receivers, enum kw_topic_kind kind);
-
-#endif

@@ -4,8 +4,7 @@
  * the marker cuts both streams at the same point (as in a Chandy-Lamport snapshot). The sender delivers the messages
  * before it, and the receiver those after it. Each node's stream has its own cut. Worker thread only.
  */
-#ifndef KW_PROXY_PUBSUB_RESTART_CUT_H
-#define KW_PROXY_PUBSUB_RESTART_CUT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -37,5 +36,3 @@ void kw_cut_publish(struct kw_cut *cut);
 bool kw_cut_has_begun(const struct kw_cut *cut);
 /* Returns true if every node has sent the marker, and no earlier message is still queued. */
 bool kw_cut_is_complete(struct kw_cut *cut);
-
-#endif

@@ -2,8 +2,7 @@
  * Maintains pipeline->active, the client's requests that are parked or in flight, and the worker's list of pipelines
  * with parked requests. These functions never send or complete a request; send.h does that. Worker thread only.
  */
-#ifndef KW_PROXY_REQUEST_ACTIVE_H
-#define KW_PROXY_REQUEST_ACTIVE_H
+#pragma once
 
 #include "proxy/core/request.h"
 
@@ -45,5 +44,3 @@ void kw_dispatch_retry_all(struct kw_worker *worker);
 
 /* Makes the client's next WAIT cover the slot, or all slots if it is -1. */
 void kw_written_add(struct kw_written *written, int slot);
-
-#endif

@@ -3,8 +3,7 @@
  * worker in turn. A job runs on the main thread. Both return to the worker where they began (home), and the request
  * waits in pipeline->queue until then. These functions run on the home worker unless noted.
  */
-#ifndef KW_PROXY_REQUEST_ASYNC_H
-#define KW_PROXY_REQUEST_ASYNC_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -84,5 +83,3 @@ struct kw_steps {
 
 /* Schedules steps->next, because the caller may be iterating over requests. Returns false, for the merge to return. */
 bool kw_steps_continue(struct kw_worker *worker, struct kw_request *parent);
-
-#endif

@@ -2,8 +2,7 @@
  * Timeouts of blocking commands. On a node, the command's own timeout applies. While the node is unavailable,
  * request-timeout applies, as for any command. A resent command gets the remainder of its own timeout.
  */
-#ifndef KW_PROXY_REQUEST_BLOCKING_H
-#define KW_PROXY_REQUEST_BLOCKING_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -60,5 +59,3 @@ int kw_blocking_send_lookups(struct kw_link *link, const struct kw_request *req,
                              void *context, unsigned *count);
 /* Replaces the `$` with the ID in a lookup's reply. Returns false if that is an error. */
 bool kw_blocking_apply_lookup(struct kw_request *req, const struct kw_request *lookup, const char *text, size_t len);
-
-#endif

@@ -2,8 +2,7 @@
  * Handles blocking commands such as BLPOP whose client has disconnected. The command is canceled on the node. If the
  * node has already popped an element, the element is requeued at its original position.
  */
-#ifndef KW_PROXY_REQUEST_BLOCKING_CANCEL_H
-#define KW_PROXY_REQUEST_BLOCKING_CANCEL_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -48,5 +47,3 @@ void kw_abandoned_on_reply(struct kw_link *link, struct kw_request *req);
 
 /* Logs that an abandoned request's link, and possibly an element, was lost. The caller still owns the request. */
 void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const char *why);
-
-#endif

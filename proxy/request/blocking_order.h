@@ -7,8 +7,7 @@
  *
  * Call these functions on the thread of the worker that owns the request.
  */
-#ifndef KW_PROXY_REQUEST_BLOCKING_ORDER_H
-#define KW_PROXY_REQUEST_BLOCKING_ORDER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -32,5 +31,3 @@ void kw_blocked_order_leave(struct kw_request *req);
 
 /* Leaves the queue and frees req->place. */
 void kw_blocked_order_free(struct kw_request *req);
-
-#endif

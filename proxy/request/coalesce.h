@@ -6,8 +6,7 @@
  * A member is a client's request in the state KW_REQ_COALESCED. It is that client's only request, and is in neither
  * pipeline->active nor a link. Whenever something unusual happens, it leaves and is dispatched like any other request.
  */
-#ifndef KW_PROXY_REQUEST_COALESCE_H
-#define KW_PROXY_REQUEST_COALESCE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -90,5 +89,3 @@ void kw_coalesce_flush(struct kw_worker *worker);
 
 /* Gives up on slow requests and forgets idle reads. Call it about ten times per second, before kw_upstream_tick(). */
 void kw_coalesce_tick(struct kw_worker *worker);
-
-#endif

@@ -2,8 +2,7 @@
  * Completes requests and emits their replies in order. disconnect.h handles requests whose client has disconnected.
  * Worker thread only.
  */
-#ifndef KW_PROXY_REQUEST_COMPLETE_H
-#define KW_PROXY_REQUEST_COMPLETE_H
+#pragma once
 
 #include "proxy/core/request.h"
 
@@ -29,5 +28,3 @@ void kw_request_emit_ready(struct kw_pipeline *pipeline);
 
 /* Records a completed call of a script or function (script_stats.c). */
 void kw_script_count(struct kw_worker *worker, const struct kw_request *req);
-
-#endif

@@ -2,8 +2,7 @@
  * Releases the requests of a disconnected client. A request in flight is freed when its reply arrives, and a blocked
  * one is canceled. Worker thread only.
  */
-#ifndef KW_PROXY_REQUEST_DISCONNECT_H
-#define KW_PROXY_REQUEST_DISCONNECT_H
+#pragma once
 
 struct kw_pipeline;
 struct kw_request;
@@ -15,5 +14,3 @@ void kw_release_all(struct kw_pipeline *pipeline);
 void kw_release_last(struct kw_pipeline *pipeline);
 /* Releases a request that the caller has taken out of pipeline->queue. */
 void kw_release_unlinked(struct kw_pipeline *pipeline, struct kw_request *req);
-
-#endif

@@ -3,8 +3,7 @@
  * have it. The request holds the node's reply in state REPLICATING until the WAIT after it returns (see
  * upstream/replica_acks.h). If too few replicas confirm in time, the reply becomes -INDOUBT. Worker thread only.
  */
-#ifndef KW_PROXY_REQUEST_DURABLE_H
-#define KW_PROXY_REQUEST_DURABLE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -67,5 +66,3 @@ void kw_durable_confirmed(struct kw_link *link, size_t count, const char *doubt)
 void kw_durable_lost(struct kw_link *link, const char *why);
 /* Stops waiting because the client has disconnected. The caller still owns the request. */
 void kw_durable_release(struct kw_worker *worker, struct kw_request *req);
-
-#endif

@@ -2,8 +2,7 @@
  * Fan-out of a request that is split by slot or broadcast to several nodes. The parent request waits in
  * pipeline->queue. When the last part completes, a merge function builds the parent's reply.
  */
-#ifndef KW_PROXY_REQUEST_FAN_OUT_H
-#define KW_PROXY_REQUEST_FAN_OUT_H
+#pragma once
 
 #include <stdint.h>
 
@@ -87,5 +86,3 @@ kw_merge_fn kw_merge_for(const struct kw_command *cmd, enum kw_serve serve);
 
 /* Returns the address of a broadcast part's node. It is valid until the merge function returns. */
 const char *kw_group_part_name(const struct kw_worker *worker, const struct kw_request *part);
-
-#endif

@@ -3,8 +3,7 @@
  * reports an unknown function, the proxy copies the libraries from another shard and retries transparently. A
  * transaction cannot be retried, so its node is checked beforehand. Worker thread only.
  */
-#ifndef KW_PROXY_REQUEST_FUNCTION_REPAIR_H
-#define KW_PROXY_REQUEST_FUNCTION_REPAIR_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -18,5 +17,3 @@ bool kw_functions_missing(struct kw_link *link, struct kw_request *req);
  * Returns true if the node's libraries are known to be complete. If not, starts a check that retries parked requests.
  */
 bool kw_functions_ready(struct kw_node *node);
-
-#endif

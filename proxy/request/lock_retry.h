@@ -6,8 +6,7 @@
  *
  * Call these functions on the worker's thread.
  */
-#ifndef KW_PROXY_REQUEST_LOCK_RETRY_H
-#define KW_PROXY_REQUEST_LOCK_RETRY_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -51,5 +50,3 @@ unsigned kw_locked_count_parked(uint64_t now_us);
 bool kw_locked_recently(const struct kw_node *node);
 /* Sets the reply of a request that has waited for a lock until `request-timeout`. */
 void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req);
-
-#endif

@@ -2,8 +2,7 @@
  * Ordering state for one pass over pipeline->active: which slots have an earlier request in flight, on which link, and
  * which must wait.
  */
-#ifndef KW_PROXY_REQUEST_ORDER_H
-#define KW_PROXY_REQUEST_ORDER_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -26,5 +25,3 @@ bool kw_order_may_send(struct kw_worker *worker, const struct kw_request *req, s
 
 /* Marks the rejected requests that `done` has overtaken on the same key. They can no longer run in order. */
 void kw_order_note_ran(struct kw_request *done);
-
-#endif

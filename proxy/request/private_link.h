@@ -2,8 +2,7 @@
  * Exclusive requests use a private link: blocking commands, WATCH and its EXEC, and commands whose large value is
  * streamed to the node. A client runs one at a time, after all its earlier requests have completed.
  */
-#ifndef KW_PROXY_REQUEST_PRIVATE_LINK_H
-#define KW_PROXY_REQUEST_PRIVATE_LINK_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -46,5 +45,3 @@ void kw_upload_take_back(struct kw_link *link, struct kw_request *req);
 
 /* Returns true if the streamed request can accept more bytes. */
 bool kw_upload_ready(const struct kw_pipeline *pipeline);
-
-#endif

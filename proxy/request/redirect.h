@@ -1,6 +1,5 @@
 /* Handles redirects and transient errors from nodes transparently, while the client waits. */
-#ifndef KW_PROXY_REQUEST_REDIRECT_H
-#define KW_PROXY_REQUEST_REDIRECT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -17,5 +16,3 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
 
 /* Replaces `text`, the node's ACL error for a script, with one that names the denied command (script_denial.c). */
 void kw_script_noperm_explain(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len);
-
-#endif

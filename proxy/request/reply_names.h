@@ -2,8 +2,7 @@
  * Maps stored key names in replies back to the client's names (see cluster/keyspace/numbered_databases.h). Only
  * requests with KW_REQF_NAMES are examined. Worker thread only.
  */
-#ifndef KW_PROXY_REQUEST_REPLY_NAMES_H
-#define KW_PROXY_REQUEST_REPLY_NAMES_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -45,5 +44,3 @@ struct kw_names_filter {
  */
 size_t kw_names_filter_list(struct kw_worker *worker, struct kw_outq *names, size_t count,
                             const struct kw_names_filter *filter);
-
-#endif

@@ -1,6 +1,5 @@
 /* Routes a request to its slot's owner, a replica, or the target of a redirect. */
-#ifndef KW_PROXY_REQUEST_ROUTE_H
-#define KW_PROXY_REQUEST_ROUTE_H
+#pragma once
 
 #include "proxy/core/worker.h"
 
@@ -32,5 +31,3 @@ void kw_rtt_tick(struct kw_worker *worker);
  * later ones do not time out. Call it about ten times per second, with `request-timeout`.
  */
 void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
-
-#endif

@@ -3,8 +3,7 @@
  * and slot has completed or is in flight on the same link. Otherwise it is parked until one of them completes, the
  * topology changes, or its retry time arrives.
  */
-#ifndef KW_PROXY_REQUEST_SEND_H
-#define KW_PROXY_REQUEST_SEND_H
+#pragma once
 
 #include "proxy/request/active.h"
 
@@ -25,5 +24,3 @@ void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which);
 
 /* Fails the parked requests that have exceeded request-timeout. */
 void kw_dispatch_expire(struct kw_worker *worker);
-
-#endif

@@ -1,6 +1,5 @@
 /* A worker's slot map: the topology's owners and migrating slots, corrected by redirects. Worker thread only. */
-#ifndef KW_PROXY_REQUEST_SLOT_MAP_H
-#define KW_PROXY_REQUEST_SLOT_MAP_H
+#pragma once
 
 #include "proxy/core/worker.h"
 
@@ -16,5 +15,3 @@ void kw_slots_expire_open(struct kw_worker *worker);
 static inline bool kw_slots_is_open(const struct kw_worker *worker, unsigned slot) {
     return (worker->routes.open_slots[slot / 64] >> (slot % 64)) & 1U;
 }
-
-#endif

@@ -2,8 +2,7 @@
  * Requeues list and sorted set elements that were popped for a disconnected client. Retries across failovers, slot
  * migrations and key family moves.
  */
-#ifndef KW_PROXY_REQUEST_UNDELIVERED_POPS_H
-#define KW_PROXY_REQUEST_UNDELIVERED_POPS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -24,5 +23,3 @@ void kw_requeue_abort_all(struct kw_worker *worker);
 
 /* Resends the commands whose backoff after a lock rejection has expired. Returns true if any are still waiting. */
 bool kw_requeue_retry(struct kw_worker *worker);
-
-#endif

@@ -6,8 +6,7 @@
  *
  * A sleeping request is parked. Call these functions on the worker's thread.
  */
-#ifndef KW_PROXY_REQUEST_WAIT_QUEUE_H
-#define KW_PROXY_REQUEST_WAIT_QUEUE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -42,5 +41,3 @@ void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *
 /* Handles timeouts and changes of the topology. Call it about ten times per second, right before kw_dispatch_expire().
  */
 void kw_wait_queue_tick(struct kw_worker *worker);
-
-#endif

@@ -4,8 +4,7 @@
  *
  * If the link is lost or the slot migrates, the keys may have changed, so EXEC returns nil.
  */
-#ifndef KW_PROXY_REQUEST_WATCH_H
-#define KW_PROXY_REQUEST_WATCH_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -50,5 +49,3 @@ void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req);
 
 /* Returns true for the EXEC of a transaction with watched keys. */
 bool kw_watch_is_exec(const struct kw_request *req);
-
-#endif

@@ -2,8 +2,7 @@
  * Converts a client's session to a record of fields and values, and back. A session can move when it has no requests in
  * flight and no state on a backend connection. Worker thread only.
  */
-#ifndef KW_PROXY_RESTART_CLIENT_STATE_H
-#define KW_PROXY_RESTART_CLIENT_STATE_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -37,5 +36,3 @@ void kw_client_save_connection(const struct kw_session *session, struct kw_args 
 struct kw_session *kw_client_restore(struct kw_worker *worker, struct kw_record record);
 /* Gives a restored session its socket, and starts serving it. Takes ownership of `fd`. */
 void kw_client_attach(struct kw_session *session, int fd, struct kw_record record);
-
-#endif

@@ -23,8 +23,7 @@
  * version must not ignore, including a new field that affects replies. Keep accepting the previous number, so that
  * upgrades work. HELLO and FORMAT must never change.
  */
-#ifndef KW_PROXY_RESTART_FORMAT_H
-#define KW_PROXY_RESTART_FORMAT_H
+#pragma once
 
 enum { KW_RESTART_FORMAT = 1, KW_RESTART_FORMAT_OLDEST = 1 };
 
@@ -34,5 +33,3 @@ enum {
     KW_RESTART_CONTROL_FD = 3,
     KW_RESTART_STDERR_FD = 4, /* until READY, descriptor 2 is a file from which the old process reads errors */
 };
-
-#endif

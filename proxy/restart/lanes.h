@@ -3,8 +3,7 @@
  * (send_clients.c) to a worker of the new one (receive_clients.c). A process can do both at once if it is restarted
  * again soon.
  */
-#ifndef KW_PROXY_RESTART_LANES_H
-#define KW_PROXY_RESTART_LANES_H
+#pragma once
 
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -34,5 +33,3 @@ void kw_lanes_receive(struct kw_worker *worker, int fd);
 /* Close the lanes of a worker that is about to exit. Worker thread. */
 void kw_lanes_stop_sending(struct kw_worker *worker);
 void kw_lanes_stop_receiving(struct kw_worker *worker);
-
-#endif

@@ -9,8 +9,7 @@
  * Until COMMITTED, any failure of the new process leaves this one serving. Afterward, this one only serves the clients
  * that have not moved yet.
  */
-#ifndef KW_PROXY_RESTART_RESTART_H
-#define KW_PROXY_RESTART_RESTART_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -49,5 +48,3 @@ void kw_restart_cancel(struct kw_restart *restart);
 /* Close it after the workers have stopped, and free it after the event loop has exited. */
 void kw_restart_close(struct kw_restart *restart);
 void kw_restart_free(struct kw_restart *restart);
-
-#endif

@@ -2,8 +2,7 @@
  * The new process's side of a hot restart; see restart.h. It inherits the listening sockets and the run-time settings,
  * starts as usual, and accepts no clients until the old process tells it to. Main thread only.
  */
-#ifndef KW_PROXY_RESTART_TAKEOVER_H
-#define KW_PROXY_RESTART_TAKEOVER_H
+#pragma once
 
 #include <stdbool.h>
 #include <uv.h>
@@ -46,5 +45,3 @@ void kw_takeover_start(struct kw_takeover *takeover, uv_loop_t *loop, struct kw_
 void kw_takeover_stop(struct kw_takeover *takeover);
 /* Call after the event loop has exited, or if it never ran. Accepts NULL. */
 void kw_takeover_free(struct kw_takeover *takeover);
-
-#endif

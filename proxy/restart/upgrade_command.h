@@ -3,8 +3,7 @@
  * sends SIGUSR2, and waits for the proxy to connect and write the result. The permission to send the signal is the only
  * credential, so it needs no password.
  */
-#ifndef KW_PROXY_RESTART_UPGRADE_COMMAND_H
-#define KW_PROXY_RESTART_UPGRADE_COMMAND_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -18,5 +17,3 @@ int kw_restart_request(const char *pid_text);
 int kw_restart_request_connect(void);
 /* Writes the result to that connection, and closes it. */
 void kw_restart_request_reply(int fd, bool ok, const char *text);
-
-#endif

@@ -10,8 +10,7 @@
  * A waiting command stays in its session's input. Without a metadata service, only the scripts that this process has
  * seen are available. Call on the worker's thread.
  */
-#ifndef KW_PROXY_SCRIPTING_REGISTRY_H
-#define KW_PROXY_SCRIPTING_REGISTRY_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -44,5 +43,3 @@ void kw_script_registry_tick(struct kw_worker *worker);
 /* Create and free the worker's state, before its loop starts and after it has exited. */
 void kw_script_registry_init(struct kw_worker *worker);
 void kw_script_registry_deinit(struct kw_worker *worker);
-
-#endif

@@ -3,8 +3,7 @@
  * restricted user's ACL, that has the node guard, that protects the globals, or that gets unused keys as arguments. The
  * call then runs like any other. A call whose source is unknown never reaches a node. Call on the worker's thread.
  */
-#ifndef KW_PROXY_SCRIPTING_REWRITE_H
-#define KW_PROXY_SCRIPTING_REWRITE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -25,5 +24,3 @@ void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request 
 
 /* Maps the key names of a script or function call: see dispatch/key_mapping.h. */
 bool kw_script_map(struct kw_mapping *mapping);
-
-#endif

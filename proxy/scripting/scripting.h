@@ -1,6 +1,5 @@
 /* The entry points of scripting. Worker thread only. */
-#ifndef KW_PROXY_SCRIPTING_SCRIPTING_H
-#define KW_PROXY_SCRIPTING_SCRIPTING_H
+#pragma once
 
 #include "proxy/session/call.h"
 
@@ -17,5 +16,3 @@ kw_stage kw_script_run;
 bool kw_script_is_in_the_way(const struct kw_call *call);
 /* Replies to such a command with BUSY. It waits for earlier replies, because the script may be the client's own. */
 kw_stage kw_script_reject_busy;
-
-#endif

@@ -1,6 +1,5 @@
 /* State that the files of the Sentinel port share. Main thread only. */
-#ifndef KW_PROXY_SENTINEL_INTERNAL_H
-#define KW_PROXY_SENTINEL_INTERNAL_H
+#pragma once
 
 #include <netinet/in.h>
 #include <sys/queue.h>
@@ -137,5 +136,3 @@ void kw_sentinel_publish(struct kw_sentinel_client *client, const char *channel,
 
 /* Runs a command and appends its reply to the client's output. Returns false if it must wait for the peers. */
 bool kw_sentinel_run(struct kw_sentinel_client *client, const struct kw_arg *argv, size_t argc);
-
-#endif

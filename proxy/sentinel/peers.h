@@ -3,8 +3,7 @@
  * registry of the metadata service. Each is polled with SENTINEL PROXY, whose reply has its ports and readiness. Main
  * thread only.
  */
-#ifndef KW_PROXY_SENTINEL_PEERS_H
-#define KW_PROXY_SENTINEL_PEERS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -55,5 +54,3 @@ void kw_sentinel_peers_describe_self(const struct kw_sentinel_peers *peers, bool
 
 /* Closes the connections. `on_change` does not run again. The memory is freed now, or after a pending registry read. */
 void kw_sentinel_peers_close(struct kw_sentinel_peers *peers);
-
-#endif

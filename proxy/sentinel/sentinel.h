@@ -5,8 +5,7 @@
  * Any proxy can serve any client, so the proxies need not agree and there are no elections. Each checks the others
  * (peers.h) and assigns its own clients (placement.c). Main thread only, so the request path is not involved.
  */
-#ifndef KW_PROXY_SENTINEL_SENTINEL_H
-#define KW_PROXY_SENTINEL_SENTINEL_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -51,5 +50,3 @@ void kw_sentinel_receive_client(struct kw_sentinel *sentinel, struct kw_channel_
  * Call it after the listener has stopped accepting. The loop frees the memory.
  */
 void kw_sentinel_close(struct kw_sentinel *sentinel);
-
-#endif

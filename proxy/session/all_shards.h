@@ -1,6 +1,5 @@
 /* Scatter-gather for commands whose replies must be parsed before they are merged. The shards reply in RESP2. */
-#ifndef KW_PROXY_SESSION_ALL_SHARDS_H
-#define KW_PROXY_SESSION_ALL_SHARDS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -48,5 +47,3 @@ struct redisReply *kw_reply_parse(const struct kw_outq *bytes);
 
 /* Returns the total number of elements in all replies. */
 size_t kw_gather_elements(const struct kw_gathered *all);
-
-#endif

@@ -3,8 +3,7 @@
  * proxy stops reading from a client only while waiting for nodes. It never stops because the client is not reading,
  * which could deadlock. See docs/decisions/0002-slow-readers.md. Worker thread only.
  */
-#ifndef KW_PROXY_SESSION_BACKPRESSURE_H
-#define KW_PROXY_SESSION_BACKPRESSURE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -67,5 +66,3 @@ bool kw_flow_is_leaving(const struct kw_session *session);
 void kw_evict_begin(struct kw_worker *worker);
 void kw_evict_add(struct kw_session *session);
 void kw_evict_end(struct kw_worker *worker);
-
-#endif

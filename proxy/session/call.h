@@ -4,8 +4,7 @@
  *
  * To add one, add a row for it to cluster/catalog/serve_table.inc, and define the function in its feature's directory.
  */
-#ifndef KW_PROXY_SESSION_CALL_H
-#define KW_PROXY_SESSION_CALL_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -87,5 +86,3 @@ bool kw_cluster_rejects(const struct kw_session *session, const struct kw_comman
 /* Parses the number of a database that the client can select. Otherwise, writes `error` and returns false. */
 bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,
                         struct kw_str *error);
-
-#endif

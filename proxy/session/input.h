@@ -1,6 +1,5 @@
 /* The input state of a client, shared by input.c, which parses commands, and dispatch/run.c, which runs them. */
-#ifndef KW_PROXY_SESSION_INPUT_H
-#define KW_PROXY_SESSION_INPUT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -43,4 +42,3 @@ struct kw_frame_source {
     unsigned big_count;
     const struct kw_command *original_cmd; /* the client's command if another is sent instead, or NULL */
 };
-#endif

@@ -3,8 +3,7 @@
  * or may be gone, which only sending can reveal. So the reply is sent and a copy is kept. A TCP acknowledgment confirms
  * delivery. After a reset, the elements are requeued. Worker thread only.
  */
-#ifndef KW_PROXY_SESSION_POP_DELIVERY_H
-#define KW_PROXY_SESSION_POP_DELIVERY_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -22,5 +21,3 @@ bool kw_delivery_reclaim(struct kw_request *req);
 bool kw_delivery_is_known(const struct kw_session *session);
 /* Requeues the undelivered elements. Call it before closing the connection. */
 void kw_delivery_settle(struct kw_session *session);
-
-#endif

@@ -2,8 +2,7 @@
  * A session is one client connection. An idle one stays small, because input buffers and rarely used state are
  * allocated on demand.
  */
-#ifndef KW_PROXY_SESSION_SESSION_H
-#define KW_PROXY_SESSION_SESSION_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -244,5 +243,3 @@ void kw_session_charge(struct kw_session *session, enum kw_quota_kind kind, size
 
 /* Charges output bytes. Rejections are free, or a client that keeps retrying would never recover. */
 void kw_session_charge_output(struct kw_session *session, size_t bytes);
-
-#endif

@@ -1,6 +1,5 @@
 /* A client's MULTI state. proxy/multi/ queues and runs the commands. Use only on the worker's thread. */
-#ifndef KW_PROXY_SESSION_TRANSACTION_H
-#define KW_PROXY_SESSION_TRANSACTION_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -66,5 +65,3 @@ bool kw_transaction_is_fenced(const struct kw_session *session);
 
 /* Returns true if EXEC must run in steps, because commands are queued that no single node can run. */
 bool kw_transaction_has_non_atomic(const struct kw_session *session);
-
-#endif

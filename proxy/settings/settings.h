@@ -3,8 +3,7 @@
  * and the reference page. The main thread owns them. Workers read a snapshot (struct kw_limits) that is replaced
  * atomically.
  */
-#ifndef KW_PROXY_SETTINGS_SETTINGS_H
-#define KW_PROXY_SETTINGS_SETTINGS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -179,5 +178,3 @@ int kw_settings_validate(const struct kw_arg *pairs, size_t count, struct kw_con
 /* Returns a new copy of the current settings, which takes ownership of `older` (may be NULL). */
 struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_limits *older);
 void kw_limits_free(struct kw_limits *limits); /* also frees the older snapshots */
-
-#endif

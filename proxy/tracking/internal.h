@@ -8,8 +8,7 @@
  *
  * Key names are stored names, until a message is written to a client.
  */
-#ifndef KW_PROXY_TRACKING_INTERNAL_H
-#define KW_PROXY_TRACKING_INTERNAL_H
+#pragma once
 
 #include "base/table.h"
 #include "proxy/meta/call.h"
@@ -149,5 +148,3 @@ bool kw_reads_is_writing(const struct kw_tracker *tracker, struct kw_arg key);
 void kw_reads_forget(struct kw_tracker *tracker);
 /* Call when a feed's link has the reply to a request. `in_order`: that link has delivered all earlier invalidations. */
 void kw_reads_on_answer(struct kw_tracking_feed *feed, struct kw_request *req, bool in_order);
-
-#endif

@@ -6,8 +6,7 @@
  *
  * Worker thread only.
  */
-#ifndef KW_PROXY_TRACKING_TRACKING_H
-#define KW_PROXY_TRACKING_TRACKING_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -90,5 +89,3 @@ bool kw_tracking_is_target(const struct kw_session *session);
 
 /* Delivers another proxy's invalidations to the REDIRECT targets on this one. See forward.c. */
 extern const struct kw_peer_command kw_tracking_invalidate_command;
-
-#endif

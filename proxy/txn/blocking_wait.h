@@ -6,8 +6,7 @@
  * While elements are scarce, the clients that have waited longest get them. Call these functions on the worker's
  * thread.
  */
-#ifndef KW_PROXY_TXN_BLOCKING_WAIT_H
-#define KW_PROXY_TXN_BLOCKING_WAIT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -61,5 +60,3 @@ uint64_t kw_txn_waits_drive(struct kw_txn_scheduler *scheduler);
 void kw_txn_waits_tick(struct kw_txn_scheduler *scheduler);
 /* Call after the event loop has stopped. */
 void kw_txn_waits_deinit(struct kw_txn_scheduler *scheduler);
-
-#endif

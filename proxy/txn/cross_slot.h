@@ -3,8 +3,7 @@
  * start a transaction require the client's earlier requests to be complete, and hold back later ones. Call them on the
  * worker's thread.
  */
-#ifndef KW_PROXY_TXN_CROSS_SLOT_H
-#define KW_PROXY_TXN_CROSS_SLOT_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -66,5 +65,3 @@ void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str
 /* Starts EXEC and takes over the client's watches. `frames` has MULTI and the `count` queued commands in RESP. */
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
                         unsigned count, uint8_t replicas);
-
-#endif

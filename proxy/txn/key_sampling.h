@@ -3,8 +3,7 @@
  * learns key families from them (cluster/family_learning/learner.h), and its reply has the results. Without a metadata
  * service, the proxy evaluates its own samples. All workers share one instance. Thread-safe.
  */
-#ifndef KW_PROXY_TXN_KEY_SAMPLING_H
-#define KW_PROXY_TXN_KEY_SAMPLING_H
+#pragma once
 
 #include "proxy/session/call.h"
 
@@ -30,5 +29,3 @@ void kw_advice_print_latest(struct kw_advice *advice, struct kw_str *out);
 
 /* KEYWAY ADVICE [RESET] */
 kw_command_handler kw_cmd_keyway_advice;
-
-#endif

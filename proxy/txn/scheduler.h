@@ -3,8 +3,7 @@
  * request, and waits for replication where a step requires it. Transactions on one worker that share a key start in
  * arrival order instead of competing for its lock. Call these functions on the worker's thread unless noted.
  */
-#ifndef KW_PROXY_TXN_SCHEDULER_H
-#define KW_PROXY_TXN_SCHEDULER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -63,5 +62,3 @@ void kw_txn_scheduler_deinit(struct kw_worker *worker);
 
 /* Returns true while a transaction runs, even one that has replied. The worker must not exit until then. */
 bool kw_txn_scheduler_is_busy(const struct kw_worker *worker);
-
-#endif

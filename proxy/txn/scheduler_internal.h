@@ -1,6 +1,5 @@
 /* Private state of the transaction scheduler, shared by the files in this directory. */
-#ifndef KW_PROXY_TXN_SCHEDULER_INTERNAL_H
-#define KW_PROXY_TXN_SCHEDULER_INTERNAL_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -123,5 +122,3 @@ void kw_txn_recovery_sweep(struct kw_txn_scheduler *scheduler);
 /* slot_affinity.c: records which keys and slots a finished transaction has used together. */
 void kw_txn_affinity_record(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program,
                             const struct kw_txn_summary *summary, uint64_t elapsed_us);
-
-#endif

@@ -5,8 +5,7 @@
  * Queries are numbered in the order in which they are sent. A caller that needs an answer from after a certain event
  * remembers `last_query` at that event, and waits for a higher number.
  */
-#ifndef KW_PROXY_TXN_TRACKED_KEYS_H
-#define KW_PROXY_TXN_TRACKED_KEYS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -71,5 +70,3 @@ void kw_tracked_keys_tick(struct kw_tracked_keys *keys);
 
 /* Call after all connections have been closed. */
 void kw_tracked_keys_deinit(struct kw_tracked_keys *keys);
-
-#endif

@@ -5,8 +5,7 @@
  * Each function that sends one returns 0 or KW_ENOMEM. After 0, the request is link->tail, where the caller may leave
  * data for its handler. After KW_ENOMEM, the handler is not called. Worker thread only.
  */
-#ifndef KW_PROXY_UPSTREAM_INTERNAL_H
-#define KW_PROXY_UPSTREAM_INTERNAL_H
+#pragma once
 
 #include "proxy/core/request.h"
 
@@ -55,5 +54,3 @@ void kw_internal_receive(struct kw_link *link, const char *bytes, size_t len, bo
 
 /* Resends the setup commands that a busy node rejected. */
 void kw_internal_resend_setup(struct kw_link *link);
-
-#endif

@@ -2,8 +2,7 @@
  * The protocol between a backend connection and the node's Keyway module (module/), which rejects commands on locked
  * keys. request/lock_retry.h decides when to retry. Call these functions on the worker's thread.
  */
-#ifndef KW_PROXY_UPSTREAM_KEY_LOCKS_H
-#define KW_PROXY_UPSTREAM_KEY_LOCKS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -71,5 +70,3 @@ int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching);
 int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request *req);
 /* Call before WAIT, which the module must not evict. */
 int kw_key_locks_clear_blocking(struct kw_link *link);
-
-#endif

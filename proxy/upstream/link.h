@@ -1,6 +1,5 @@
 /* Low-level link operations, for upstream/ and request/ only. The public interface is in upstream.h. */
-#ifndef KW_PROXY_UPSTREAM_LINK_H
-#define KW_PROXY_UPSTREAM_LINK_H
+#pragma once
 
 #include "proxy/upstream/upstream.h"
 
@@ -55,5 +54,3 @@ uint64_t kw_link_sent_offset(const struct kw_link *link);
  * without keys gets no redirect that would reveal it. Valid once a broadcast with `needs_run_id` has its reply.
  */
 bool kw_link_reaches(struct kw_link *link, const char *node_id);
-
-#endif

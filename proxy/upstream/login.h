@@ -7,8 +7,7 @@
  * serve many clients. A link for one client counts the node's connections, which include those of all proxies, and
  * closes if it is in the reserve. Worker thread only.
  */
-#ifndef KW_PROXY_UPSTREAM_LOGIN_H
-#define KW_PROXY_UPSTREAM_LOGIN_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -45,5 +44,3 @@ int kw_login_start(struct kw_link *link);
 void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len);
 /* Retries a login that a busy node deferred. Call it about ten times per second. */
 void kw_login_tick(struct kw_link *link);
-
-#endif

@@ -4,8 +4,7 @@
  *
  * A script's time is measured on the proxy, so it includes the round trip and any wait on the node.
  */
-#ifndef KW_PROXY_UPSTREAM_LONG_SCRIPTS_H
-#define KW_PROXY_UPSTREAM_LONG_SCRIPTS_H
+#pragma once
 
 #include <stdint.h>
 
@@ -29,5 +28,3 @@ void kw_long_scripts_publish(struct kw_worker *worker);
 
 /* Returns the flags of all workers. Thread-safe. */
 unsigned kw_long_scripts_get(const struct kw_server *server);
-
-#endif

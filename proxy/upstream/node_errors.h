@@ -2,8 +2,7 @@
  * Counts and logs error replies that indicate a problem on the node, such as full memory or a failed disk, so that
  * operators see them. Clients still get the original error.
  */
-#ifndef KW_PROXY_UPSTREAM_NODE_ERRORS_H
-#define KW_PROXY_UPSTREAM_NODE_ERRORS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -71,5 +70,3 @@ bool kw_node_busy_record(struct kw_node *node, const struct kw_request *req, con
 
 /* Returns true if the request may be sent to the busy node now. */
 bool kw_node_busy_may_send(struct kw_node *node, const struct kw_request *req);
-
-#endif

@@ -9,8 +9,7 @@
  * The IDs come from INFO, which the first connection to a node sends before any write. INFO also follows every
  * confirmation, because Valkey 9 keeps a WAIT blocked through a demotion. Worker thread only.
  */
-#ifndef KW_PROXY_UPSTREAM_NODE_HISTORY_H
-#define KW_PROXY_UPSTREAM_NODE_HISTORY_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -61,5 +60,3 @@ int kw_node_history_begin_write(struct kw_link *link);
  * without interruption since the link's writes were sent.
  */
 bool kw_node_history_verify(struct kw_link *link, const struct kw_node_info *info);
-
-#endif

@@ -12,8 +12,7 @@
  * WAIT blocks everything after it on its connection. So durable writes have separate shared links (KW_LINK_DURABLE),
  * and a slow replica does not delay other clients' reads.
  */
-#ifndef KW_PROXY_UPSTREAM_REPLICA_ACKS_H
-#define KW_PROXY_UPSTREAM_REPLICA_ACKS_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -60,5 +59,3 @@ void kw_confirm_append_barrier(struct kw_str *frame);
  * or the current WAIT is slow. Schedules another check if needed.
  */
 bool kw_confirm_is_stuck(struct kw_link *link, unsigned replicas);
-
-#endif

@@ -5,8 +5,7 @@
  * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and redirect.c reloads
  * it. That retry is out of order, so a link also reloads a script that has been idle long enough to be evicted.
  */
-#ifndef KW_PROXY_UPSTREAM_SCRIPT_LOAD_H
-#define KW_PROXY_UPSTREAM_SCRIPT_LOAD_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -35,5 +34,3 @@ void kw_script_seed_prepare(struct kw_link *link, bool sets_seed);
 
 /* Call when the worker has lost its last connection to the node, which may mean a restart. */
 void kw_script_seed_forget(const struct kw_node *node);
-
-#endif

@@ -3,8 +3,7 @@
  * per node. A private link serves one client at a time, for commands such as BLPOP and WATCH. Requests can be queued on
  * a new link immediately, and are sent once it connects.
  */
-#ifndef KW_PROXY_UPSTREAM_UPSTREAM_H
-#define KW_PROXY_UPSTREAM_UPSTREAM_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -324,5 +323,3 @@ void kw_upstream_recheck_paused(struct kw_worker *worker);
 /* Checks connect and request deadlines. Call it about ten times per second. */
 void kw_upstream_tick(struct kw_worker *worker);
 void kw_upstream_close_all(struct kw_worker *worker);
-
-#endif

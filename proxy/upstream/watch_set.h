@@ -2,8 +2,7 @@
  * WATCH for keys on several nodes. The set has one private link to each node, on which that node tracks changes. It
  * counts as changed if a link is lost, a node rejects a WATCH, or a watched slot moves. Worker thread only.
  */
-#ifndef KW_PROXY_UPSTREAM_WATCH_SET_H
-#define KW_PROXY_UPSTREAM_WATCH_SET_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -47,5 +46,3 @@ bool kw_watch_set_has_changed(const struct kw_watch_set *set);
 
 /* Returns a private link to its pool, after sending UNWATCH if `is_watching` is true. */
 void kw_watch_return_link(struct kw_link *link, bool is_watching);
-
-#endif

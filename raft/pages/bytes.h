@@ -2,8 +2,7 @@
  * Little-endian integer encoding, and a bounds-checked reader for untrusted input. After a short read, the reader sets
  * `bad` and returns zeros.
  */
-#ifndef KW_RAFT_PAGES_BYTES_H
-#define KW_RAFT_PAGES_BYTES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -102,5 +101,3 @@ static inline uint64_t kw_reader_number(struct kw_reader *reader, unsigned size)
     const unsigned char *at = kw_reader_take(reader, size);
     return at ? kw_bytes_get(at, size) : 0;
 }
-
-#endif

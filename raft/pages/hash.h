@@ -3,12 +3,9 @@
  * part of the on-disk format and must never change. It is unkeyed so that all members build the same pages. A client
  * with write access can therefore force collisions, which slow only the affected page. Not cryptographic. Thread-safe.
  */
-#ifndef KW_RAFT_PAGES_HASH_H
-#define KW_RAFT_PAGES_HASH_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
 
 uint64_t kw_hash64(const void *bytes, size_t len, uint64_t seed);
-
-#endif

@@ -4,8 +4,7 @@
  *
  * One thread modifies a list, and another may read and free its images. Only kw_pages_load reports allocation failure.
  */
-#ifndef KW_RAFT_PAGES_PAGES_H
-#define KW_RAFT_PAGES_PAGES_H
+#pragma once
 
 #include <stddef.h>
 
@@ -56,5 +55,3 @@ void kw_pages_image_deinit(struct kw_pages_image *image); /* any thread */
  * truncated or corrupt, or KW_ENOMEM. Call kw_pages_deinit even after a failure.
  */
 int kw_pages_load(struct kw_pages *pages, size_t count, const void *bytes, size_t len, size_t *used);
-
-#endif

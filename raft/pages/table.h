@@ -6,8 +6,7 @@
  * The pages depend only on the sequence of operations, on any platform. Not thread-safe, except that another thread may
  * read and free an image.
  */
-#ifndef KW_RAFT_PAGES_TABLE_H
-#define KW_RAFT_PAGES_TABLE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -68,5 +67,3 @@ void kw_ptable_image_free(struct kw_ptable_image *image); /* any thread */
  * in `why`: KW_EPROTOCOL (truncated, corrupt or not canonical), KW_EUNKNOWN (newer format) or KW_ENOMEM.
  */
 int kw_ptable_load(struct kw_ptable **out, const void *bytes, size_t len, size_t *used, char *why, size_t why_size);
-
-#endif

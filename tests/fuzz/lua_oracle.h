@@ -7,8 +7,7 @@
  * would change any string that the tokenizer had mistaken for code, and each string by comments, which would change a
  * string whose end it had misplaced. Nothing is executed.
  */
-#ifndef KW_TESTS_FUZZ_LUA_ORACLE_H
-#define KW_TESTS_FUZZ_LUA_ORACLE_H
+#pragma once
 
 #include <lauxlib.h>
 #include <lua.h>
@@ -116,5 +115,3 @@ static bool check_lua_text(const char *text, size_t len) {
     kw_str_deinit(&actual);
     return compiles;
 }
-
-#endif

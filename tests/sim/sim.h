@@ -8,8 +8,7 @@
  *   sim_disk.c     storage and crashes                sim_plan.c     load, faults and recovery for one seed
  *   sim_net.c      message delivery                   sim_main.c     parallel runner and mutation tests
  */
-#ifndef KW_TESTS_SIM_H
-#define KW_TESTS_SIM_H
+#pragma once
 
 #include <raft.h>
 #include <stdbool.h>
@@ -218,5 +217,3 @@ unsigned long long sim_rule_hits(const struct sim *sim, unsigned rule_bit);
 
 /* sim_plan.c: runs one seed. Returns only if all invariants held. */
 void sim_run_seed(struct sim *sim);
-
-#endif

@@ -5,8 +5,7 @@
  *
  * Not thread-safe. See docs/decisions/0019-shard-ids-and-events.md.
  */
-#ifndef KW_META_HISTORY_STATE_HISTORY_H
-#define KW_META_HISTORY_STATE_HISTORY_H
+#pragma once
 
 #include "base/arg.h"
 #include "cluster/failover/operation_record.h"
@@ -88,5 +87,3 @@ unsigned *kw_meta_state_shard_ids(const struct kw_meta_state *state);
  * as a Unix time, or to 0 if it has none.
  */
 bool kw_meta_state_failover_pause(const struct kw_meta_state *state, uint64_t *until_ms);
-
-#endif

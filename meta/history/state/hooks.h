@@ -1,6 +1,5 @@
 /* The hooks through which the state machine derives the history. They issue no versions and cannot fail. */
-#ifndef KW_META_HISTORY_STATE_HOOKS_H
-#define KW_META_HISTORY_STATE_HOOKS_H
+#pragma once
 
 #include "meta/history/state/history.h"
 #include "meta/state/state_internal.h"
@@ -26,5 +25,3 @@ void kw_history_on_write(struct kw_meta_state *state, const struct kw_record *re
 /* Call after the format level has risen, and after a backup was activated. */
 void kw_history_on_level(struct kw_meta_state *state);
 void kw_history_on_restore(struct kw_meta_state *state);
-
-#endif

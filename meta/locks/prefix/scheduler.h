@@ -8,8 +8,7 @@
  *
  * Nothing here is replicated. All functions run on the loop's thread.
  */
-#ifndef KW_META_LOCKS_PREFIX_SCHEDULER_H
-#define KW_META_LOCKS_PREFIX_SCHEDULER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -53,5 +52,3 @@ void kw_job_resume(struct kw_job *job);
 void kw_job_charge(struct kw_job *job, uint64_t work);
 /* Ends a job in progress. Does nothing if the job was never added. Never runs another job before it returns. */
 void kw_job_finish(struct kw_job *job);
-
-#endif

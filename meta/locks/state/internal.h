@@ -4,8 +4,7 @@
  *   wait_queue.c  holder lists, wait queues and provisional grants
  *   store.c       storage of locks, claims and sessions, and snapshot validation
  */
-#ifndef KW_META_LOCKS_STATE_INTERNAL_H
-#define KW_META_LOCKS_STATE_INTERNAL_H
+#pragma once
 
 #include "meta/locks/state/lock.h"
 #include "meta/state/state_internal.h"
@@ -51,5 +50,3 @@ void kw_grant_confirm(struct kw_meta_state *state, struct kw_claim *claim);
 /* Undoes one acquisition of the claim and its siblings. Returns false unless it is a provisional grant that still has
  * that version. */
 bool kw_grant_withdraw(struct kw_meta_state *state, const struct kw_lock_end *end);
-
-#endif

@@ -17,8 +17,7 @@
  *
  * No I/O, and deterministic.
  */
-#ifndef KW_META_LOCKS_STATE_LOCK_H
-#define KW_META_LOCKS_STATE_LOCK_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -212,5 +211,3 @@ struct kw_lock_event {
 typedef void kw_lock_event_fn(void *ctx, const struct kw_lock_event *event);
 /* Sets the only listener (NULL for none). It is not replicated, and survives loading a snapshot. */
 void kw_lock_listen(struct kw_meta_state *state, kw_lock_event_fn *fn, void *ctx);
-
-#endif

@@ -1,6 +1,5 @@
 /* Generates the reference pages in Markdown, for `./dev docs`. The caller checks the stream with ferror(). */
-#ifndef KW_TESTS_TOOLS_REFERENCE_REFERENCE_H
-#define KW_TESTS_TOOLS_REFERENCE_REFERENCE_H
+#pragma once
 
 #include <stdio.h>
 
@@ -14,5 +13,3 @@ void kw_command_reference_write(FILE *out);
 
 /* Prints the directives of each topic as Markdown. Every name in `topics` must be a directive of `cfg`. */
 void kw_config_reference(const struct kw_config *cfg, const struct kw_config_topic *topics, FILE *to);
-
-#endif

@@ -1,6 +1,5 @@
 /* Test helper that applies records to the state machine one at a time. */
-#ifndef KW_TESTS_UNIT_META_NEXT_RECORD_H
-#define KW_TESTS_UNIT_META_NEXT_RECORD_H
+#pragma once
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -32,5 +31,3 @@ static struct kw_record_result next(struct kw_meta_state *meta, const struct kw_
     kw_str_deinit(&entry);
     return result;
 }
-
-#endif

@@ -2,8 +2,7 @@
  * Describes a directory as text, one line per file. The text changes if any file is written, created, renamed or
  * removed, even temporarily.
  */
-#ifndef KW_TESTS_UNIT_RAFT_DATA_DIR_STATE_H
-#define KW_TESTS_UNIT_RAFT_DATA_DIR_STATE_H
+#pragma once
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -68,5 +67,3 @@ static void assert_dir_unchanged(const char *dir_path, const struct kw_str *befo
     kw_str_deinit(&now);
     assert_true(equal);
 }
-
-#endif

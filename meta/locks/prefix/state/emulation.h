@@ -11,8 +11,7 @@
  * No I/O, and deterministic. The behavior of a command or script must never change within a format level, or members
  * that run different versions would diverge.
  */
-#ifndef KW_META_LOCKS_PREFIX_STATE_EMULATION_H
-#define KW_META_LOCKS_PREFIX_STATE_EMULATION_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -130,5 +129,3 @@ bool kw_emulation_state_valid(const struct kw_meta_state *state);
 bool kw_emulation_must_wait(const struct kw_meta_state *state, const struct kw_record *record);
 /* Fills the empty `emulation_usage` of a state that was just loaded and validated. */
 void kw_emulation_usage_rebuild(struct kw_meta_state *state);
-
-#endif

@@ -10,8 +10,7 @@
  *   meter.c           the work limit of commands and scripts
  *   convert.c         conversion between Lua values and replies
  */
-#ifndef KW_META_LOCKS_PREFIX_STATE_INTERNAL_H
-#define KW_META_LOCKS_PREFIX_STATE_INTERNAL_H
+#pragma once
 
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/state/state_internal.h"
@@ -153,5 +152,3 @@ void kw_emulation_push_reply(struct lua_State *lua, const struct kw_str *reply);
 void kw_emulation_push_error(struct lua_State *lua, const char *text, size_t len);
 /* Appends the value on top of the stack as a reply. Returns false if it is too deep or too large. */
 bool kw_emulation_write_reply(struct lua_State *lua, struct kw_str *out);
-
-#endif

@@ -5,8 +5,7 @@
  * It runs the real failover code (meta/failover/) with its votes, planner, in-sync sets, slot map and state machine,
  * and the module's real lease rule (lease.c). The clock, timers, log, prober and Raft node are fakes.
  */
-#ifndef KW_TESTS_FAILOVER_SIM_H
-#define KW_TESTS_FAILOVER_SIM_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -265,5 +264,3 @@ void check_write(int nth);
 void note_copies(int shard);
 /* Returns true if the committed map has the node in an in-sync set. */
 bool is_member(int nth);
-
-#endif

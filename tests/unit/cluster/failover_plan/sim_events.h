@@ -1,6 +1,5 @@
 /* The simulator's event loop, used by the test and the process models. */
-#ifndef KW_TESTS_FAILOVER_EVENTS_H
-#define KW_TESTS_FAILOVER_EVENTS_H
+#pragma once
 
 #include "sim.h"
 
@@ -8,5 +7,3 @@ void sim_run(uint64_t duration_ms);
 /* Delivers the process's deferred events in order. Those whose handler is `late` are delayed by `late_ms`. */
 void sim_thaw(int process, event_fn *late, unsigned late_ms);
 void sim_clear_events(void);
-
-#endif
