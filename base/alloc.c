@@ -2,13 +2,10 @@
 #include "base/alloc.h"
 
 #include <malloc.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/types.h>
-
-#include "base/base.h"
 
 #ifdef KW_HAVE_JEMALLOC
 #include <jemalloc/jemalloc.h>

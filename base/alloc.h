@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include <stddef.h>
+#include "base/base.h"
 
 void *kw_malloc(size_t size);
 void *kw_calloc(size_t count, size_t size);

@@ -1,10 +1,9 @@
 /* Command arguments as (pointer, length) slices. They borrow the request's bytes and share their lifetime. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <string.h>
+
+#include "base/base.h"
 
 struct kw_arg {
     const char *data; /* borrowed; not NUL-terminated; NULL when the argument is large and not contiguous */

@@ -1,4 +1,7 @@
-/* Common macros: an assertion that stays active in release builds, compiler hints, and KW_CONTAINER_OF. */
+/*
+ * What every file needs: the basic types, an assertion that stays active in release builds, compiler hints, and
+ * KW_CONTAINER_OF. Include it only in a file that has no other header of Keyway.
+ */
 #pragma once
 
 #include <stdbool.h>

@@ -5,10 +5,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <sys/uio.h>
+
+#include "base/base.h"
 
 /* Segments of at least this many bytes are passed by reference instead of being copied. */
 enum { KW_REF_MIN = 16 * 1024 };

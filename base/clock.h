@@ -1,7 +1,7 @@
 /* Clocks. Use the monotonic clock for durations and deadlines, and the wall clock for timestamps. Thread-safe. */
 #pragma once
 
-#include <stdint.h>
+#include "base/base.h"
 
 uint64_t kw_clock_us(void);        /* monotonic, microseconds */
 uint64_t kw_clock_ms(void);        /* monotonic, milliseconds */

@@ -10,8 +10,6 @@
 #include <openssl/hmac.h>
 #include <pthread.h>
 
-#include "base/base.h"
-
 static EVP_MD *sha1, *sha256;
 
 static void fetch(void) {

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stddef.h>
+#include "base/base.h"
 
 enum {
     KW_SHA1_HEX = 40,

@@ -4,7 +4,6 @@
 #include <strings.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/error.h"
 
 static const struct {

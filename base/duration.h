@@ -1,7 +1,7 @@
 /* Parses durations such as "250ms", "1.5s" and "1h30m". Thread-safe. */
 #pragma once
 
-#include <stddef.h>
+#include "base/base.h"
 
 enum { KW_MICROSECOND = 1, KW_MILLISECOND = 1000, KW_SECOND = 1000000 };
 

@@ -7,7 +7,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "base/hash.h"
 
 enum { HEAD_MAX = 63 };                                       /* longer heads are indexed by this many bytes */

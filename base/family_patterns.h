@@ -13,10 +13,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
 
 #define KW_LEARNED_PREFIX "keyway:q{" /* the hash tag and its closing brace follow */

@@ -5,10 +5,10 @@
 #pragma once
 
 #include <fcntl.h>
-#include <stdbool.h>
-#include <stddef.h>
 #include <sys/stat.h>
 #include <sys/types.h>
+
+#include "base/base.h"
 
 /* Reads until the end of the file, or until `size` bytes have been read. Returns the number of bytes. */
 ssize_t kw_file_read_fd(int fd, void *out, size_t size);

@@ -4,8 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
+#include "base/base.h"
 
 /*
  * Returns true if `pattern` matches all of `text`, following stringmatchlen() in Redis 7.0. Both are binary-safe.

@@ -1,8 +1,7 @@
 /* Non-cryptographic hashes. Thread-safe. See digest.h for cryptographic ones. */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
+#include "base/base.h"
 
 /*
  * XXH3, for in-memory tables. The seed is random for each process, so that clients cannot precompute colliding keys.

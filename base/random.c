@@ -4,8 +4,6 @@
 #include <errno.h>
 #include <sys/random.h>
 
-#include "base/base.h"
-
 void kw_random_bytes(void *out, size_t len) {
     for (size_t done = 0; done < len;) {
         ssize_t got = getrandom((char *)out + done, len - done, 0);

@@ -5,8 +5,7 @@
  */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
+#include "base/base.h"
 
 void kw_random_bytes(void *out, size_t len);
 uint64_t kw_random_u64(void);

@@ -2,11 +2,8 @@
 #include "base/secret.h"
 #include "base/arg.h"
 
-#include <stdint.h>
 #include <string.h>
 #include <strings.h>
-
-#include "base/base.h"
 
 /*
  * Names, and parts of names, of directives with secrets, such as "requirepass", "tls-key-file-pass" and "meta-secret".

@@ -4,9 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/arg.h"
 
 /* Replaces a secret in output, as in Redis. It is rejected as the value of a secret. */

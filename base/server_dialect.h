@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 enum kw_dialect_feature {
     KW_DIALECT_REDIS_BRAND,        /* known to be Redis, which lacks the commands that Valkey added */

@@ -1,12 +1,10 @@
 /* A byte string whose capacity doubles as it grows, and RESP encoders that append to it. */
 #include "base/str.h"
 
-#include <stdint.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 
 static void reserve(struct kw_str *str, size_t more) {
     if (more < str->cap - str->len) return;                    /* "<" leaves room for the NUL */

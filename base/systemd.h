@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 /* Sends one or more lines such as "READY=1" or "STOPPING=1". Thread-safe; never blocks. */
 void kw_systemd_notify(const char *state);

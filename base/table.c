@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/hash.h"
 
 enum { BUCKETS_INITIAL = 8 };

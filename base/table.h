@@ -4,9 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
+#include "base/base.h"
 
 /* Embed this in each element, and recover the element with KW_CONTAINER_OF. */
 struct kw_table_node {

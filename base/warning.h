@@ -10,8 +10,6 @@
  */
 #pragma once
 
-#include <stdint.h>
-
 #include "base/base.h"
 
 /* Marks warning texts in tables. A test checks that each one is documented in the log reference. */

@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "cli/command/command.h"
 #include "cli/command/help.h"
 #include "cli/connect/options.h"

@@ -8,10 +8,7 @@
  */
 #include "cluster/slot.h"
 
-#include <stdint.h>
 #include <string.h>
-
-#include "base/base.h"
 
 enum { SLICES = 16, POLYNOMIAL = 0x1021, CRC_MASK = 0xffff };
 

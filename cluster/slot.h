@@ -1,8 +1,7 @@
 /* Maps keys to the 16384 Redis Cluster hash slots. Thread-safe. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
+#include "base/base.h"
 
 enum { KW_SLOT_COUNT = 16384 };
 

@@ -12,7 +12,6 @@
 #include <uv.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/config/config.h"
 #include "base/error.h"

@@ -1,7 +1,6 @@
 /* Parses and formats metadata node addresses and peer lists. Every parse error includes a reason. */
 #include "raft/address.h"
 
-#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 

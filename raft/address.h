@@ -4,8 +4,7 @@
  */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
+#include "base/base.h"
 
 enum { KW_RAFT_HOST_MAX = 255, KW_RAFT_ADDRESS_SIZE = 288, KW_RAFT_PEERS_MAX = 9, KW_RAFT_PORT_OFFSET = 10000 };
 

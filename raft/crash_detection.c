@@ -14,7 +14,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "raft/pages/bytes.h"
 #include "raft/transport_internal.h"
 

@@ -21,7 +21,6 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "base/file.h"
 #include "base/hash.h"

@@ -6,11 +6,7 @@
 #pragma once
 
 #include <pthread.h>
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include "base/base.h"
 #include "base/log.h"
 #include "raft/disk.h"
 

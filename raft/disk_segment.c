@@ -15,7 +15,6 @@
  */
 #include <string.h>
 
-#include "base/base.h"
 #include "base/hash.h"
 #include "raft/disk_internal.h"
 #include "raft/pages/bytes.h"

@@ -4,7 +4,6 @@
 #include <openssl/crypto.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/digest.h"
 
 /* Eight bytes each, not NUL-terminated. */

@@ -15,7 +15,8 @@
 #pragma once
 
 #include <raft.h>
-#include <stdbool.h>
+
+#include "base/base.h"
 
 /* Each rule can be disabled, so that the simulator can show that it detects the bug. */
 enum kw_guard_rule {

@@ -12,7 +12,6 @@
 #include <raft/uv.h>
 #include <sys/queue.h>
 
-#include "base/base.h"
 #include "base/str.h"
 #include "raft/disk.h"
 #include "raft/libraft_workarounds.h"

@@ -13,7 +13,6 @@
  */
 #include <string.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"

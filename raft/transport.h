@@ -13,7 +13,6 @@
 
 #include <raft.h>
 #include <raft/uv.h>
-#include <stdint.h>
 #include <uv.h>
 
 #include "raft/handshake.h"

@@ -4,7 +4,6 @@
 #include <raft.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/log.h"
 #include "raft/pages/bytes.h"
 

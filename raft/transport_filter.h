@@ -9,9 +9,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
 #include <uv.h>
+
+#include "base/base.h"
 
 enum {
     KW_FILTER_PREAMBLE = 16,

@@ -1,7 +1,6 @@
 /* Declarations shared by transport.c and crash_detection.c. */
 #pragma once
 
-#include <stdbool.h>
 #include <sys/queue.h>
 #include <uv.h>
 

@@ -4,7 +4,6 @@
  */
 #pragma once
 
-#include "base/base.h"
 #include "base/config/config.h"
 
 #define KW_CONFIG_WHY_MAX 320

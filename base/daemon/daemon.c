@@ -4,7 +4,6 @@
 #include <errno.h>
 #include <libgen.h>
 #include <limits.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,7 +12,6 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-#include "base/base.h"
 #include "base/file.h"
 #include "base/log.h"
 #include "base/systemd.h"

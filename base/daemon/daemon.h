@@ -1,7 +1,6 @@
 /* Process setup shared by keyway-proxy and keyway-meta: help options, logging, signals, PID file. Main thread only. */
 #pragma once
 
-#include <stdbool.h>
 #include <uv.h>
 
 #include "base/config/config.h"

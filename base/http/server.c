@@ -15,7 +15,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/net/bind.h"
 #include "base/net/proxy_protocol.h"
 #include "base/net/stream.h"

@@ -1,7 +1,7 @@
 /* A latency histogram with power-of-two buckets, for cheap recording. Zero-initialize it. Not thread-safe. */
 #pragma once
 
-#include <stdint.h>
+#include "base/base.h"
 
 enum { KW_HISTOGRAM_BUCKETS = 64 };
 

@@ -7,9 +7,6 @@
  */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
 
 enum { KW_SKETCH_SIZE = 256 };

@@ -2,9 +2,9 @@
 #pragma once
 
 #include <netinet/in.h>
-#include <stdbool.h>
-#include <stddef.h>
 #include <sys/socket.h>
+
+#include "base/base.h"
 
 enum { KW_ADDRESS_TEXT_SIZE = 128 }; /* fits the longest path of a Unix socket */
 

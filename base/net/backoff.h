@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stdint.h>
+#include "base/base.h"
 
 struct kw_backoff {
     unsigned min_ms, max_ms; /* minimum and maximum delay */

@@ -10,7 +10,6 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/base.h"
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/net/listening.h"

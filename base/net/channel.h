@@ -4,11 +4,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
 #include <uv.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/str.h"
 
 struct kw_channel;

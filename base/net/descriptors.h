@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stddef.h>
+#include "base/base.h"
 
 struct kw_descriptors {
     long long clients; /* client limit; between 1 and the requested number */

@@ -17,7 +17,6 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 
 enum { ADDRESSES_MAX = 8, PROBE_INTERVAL_S = 5, PROBES = 3 };
 

@@ -5,9 +5,10 @@
  */
 #pragma once
 
-#include <stdbool.h>
 #include <sys/socket.h>
 #include <uv.h>
+
+#include "base/base.h"
 
 struct kw_dial;
 

@@ -7,9 +7,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
 #include <sys/socket.h>
+
+#include "base/base.h"
 
 /*
  * Returns a non-blocking socket that listens on a TCP or Unix address, or a negative errno. The caller closes it. An

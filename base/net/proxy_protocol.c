@@ -8,14 +8,12 @@
 
 #include <arpa/inet.h>
 #include <errno.h>
-#include <stdint.h>
 #include <string.h>
 #include <sys/queue.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/log.h"
 
 /* ---- parsing ---- */

@@ -9,7 +9,6 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/net/stream_internal.h"
 
 enum { IOV_MAX_COUNT = 128, ROUNDS = 4 };

@@ -20,7 +20,6 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/net/stream_internal.h"

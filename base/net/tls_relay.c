@@ -9,7 +9,6 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/net/stream.h"
 
 enum { READ_SIZE = 64 * 1024 };

@@ -2,7 +2,6 @@
 #pragma once
 
 #include <endian.h>
-#include <stdint.h>
 #include <string.h>
 
 #include "base/base.h"

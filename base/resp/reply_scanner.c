@@ -6,7 +6,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "base/resp/header.h"
 
 enum { STATE_TYPE, STATE_NUMBER, STATE_NUMBER_LF, STATE_LINE, STATE_SKIP, STATE_UNWRAP };

@@ -4,9 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
+#include "base/base.h"
 
 enum kw_reply_result {
     KW_REPLY_MORE,  /* all bytes belong to the reply, which is not complete yet */

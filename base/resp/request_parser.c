@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/header.h"
 #include "base/server_dialect.h"
 

@@ -1,7 +1,7 @@
 /* The directives metrics-port, metrics-bind and metrics-tls. Both servers embed this struct in their settings. */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 struct kw_site_settings {
     long long port; /* 0 disables it */

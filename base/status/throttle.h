@@ -7,9 +7,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
 #include <sys/socket.h>
+
+#include "base/base.h"
 
 enum {
     KW_THROTTLE_BURST = 10,

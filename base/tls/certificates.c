@@ -13,7 +13,6 @@
 #include <stdio.h>
 #include <time.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/tls/context.h"

@@ -5,9 +5,6 @@
 #pragma once
 
 #include <openssl/types.h>
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 
 #include "base/str.h"
 #include "base/tls/settings.h"

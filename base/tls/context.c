@@ -10,7 +10,6 @@
 #include <unistd.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/config/config.h"
 
 enum { SESSION_CACHE_SIZE = 20480, SESSION_TIMEOUT_S = 300 }; /* as in Redis */

@@ -2,7 +2,6 @@
 #pragma once
 
 #include <openssl/types.h>
-#include <stddef.h>
 
 #include "base/tls/settings.h"
 

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 enum kw_tls_auth { KW_TLS_AUTH_NO, KW_TLS_AUTH_YES, KW_TLS_AUTH_OPTIONAL };
 

@@ -4,8 +4,6 @@
  */
 #pragma once
 
-#include <stdint.h>
-
 #include "base/json.h"
 #include "cli/backup/rdb.h"
 #include "cluster/migration/slot_set.h"

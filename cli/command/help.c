@@ -7,7 +7,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "cli/command/command.h"
 #include "cli/connect/options.h"
 #include "cli/connect/redis_node.h"

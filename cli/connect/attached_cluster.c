@@ -7,7 +7,6 @@
 #include <string.h>
 #include <sys/socket.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"

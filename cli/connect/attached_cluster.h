@@ -5,7 +5,6 @@
 #pragma once
 
 #include <hiredis/hiredis.h>
-#include <stdbool.h>
 
 #include "cli/connect/meta_link.h"
 #include "cluster/topology/topology.h"

@@ -15,7 +15,6 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/config/config.h"
 #include "base/error.h"
 #include "cli/connect/options.h"

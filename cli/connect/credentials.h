@@ -1,8 +1,6 @@
 /* The logins of keyway-cli, from the environment, at most one credentials file (options.h) and URLs. Main thread. */
 #pragma once
 
-#include <stdbool.h>
-
 #include "base/tls/certificates.h"
 
 /* NULL means not set. The strings are valid until the process exits. */

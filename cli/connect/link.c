@@ -8,7 +8,6 @@
 #include <uv.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/secret.h"
 #include "cli/connect/credentials.h"
 #include "cli/connect/tls.h"

@@ -2,8 +2,6 @@
 #pragma once
 
 #include <hiredis/hiredis.h>
-#include <stdbool.h>
-#include <stdint.h>
 #include <sys/socket.h>
 
 #include "base/tls/certificates.h"

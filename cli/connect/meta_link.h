@@ -6,7 +6,6 @@
 #pragma once
 
 #include <hiredis/hiredis.h>
-#include <stddef.h>
 
 #include "cli/connect/target.h"
 

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "cli/lib/args.h"
 
 /* The variables of the addresses are read in target.c, and those of the logins in credentials.c, each as a group. */

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 #define KW_CLI_USER_FILE   "keyway/cli.conf" /* in the user's configuration directory */
 #define KW_CLI_SYSTEM_FILE "/etc/keyway/cli.conf"

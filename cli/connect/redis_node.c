@@ -7,7 +7,6 @@
 #include <sys/socket.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "cli/connect/link.h"
 #include "cli/lib/dry_run.h"

@@ -6,7 +6,6 @@
 
 #include <arpa/inet.h>
 #include <hiredis/hiredis.h>
-#include <stdbool.h>
 
 #include "base/str.h"
 #include "cli/connect/credentials.h"

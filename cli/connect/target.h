@@ -5,7 +5,6 @@
 #pragma once
 
 #include <limits.h>
-#include <stdbool.h>
 
 #include "cluster/topology/seeds.h"
 

@@ -13,7 +13,6 @@
 #include <unistd.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/net/tls_relay.h"
 #include "cli/connect/options.h"
 #include "cli/lib/report.h"

@@ -1,9 +1,6 @@
 /* TLS for every connection, as the connection options (options.h) configure it. Main thread. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/tls/certificates.h"
 
 /* Loads the certificates if TLS is enabled (see kw_tls_enabled_for). Returns false after reporting an error. */

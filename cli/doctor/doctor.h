@@ -6,7 +6,6 @@
 
 #include <jansson.h>
 
-#include "base/base.h"
 #include "base/str.h"
 #include "cli/connect/node_pool.h"
 

@@ -6,7 +6,6 @@
 #include <string.h>
 #include <strings.h>
 
-#include "base/base.h"
 #include "base/net/address.h"
 #include "cli/connect/key_names.h"
 #include "cli/connect/key_scan.h"

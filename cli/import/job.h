@@ -11,8 +11,6 @@
 
 #include <hiredis/hiredis.h>
 #include <limits.h>
-#include <stdbool.h>
-#include <stdint.h>
 #include <stdio.h>
 
 #include "base/arg.h"

@@ -13,7 +13,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"

@@ -3,8 +3,6 @@
 
 #include <hiredis/hiredis.h>
 #include <jansson.h>
-#include <stdbool.h>
-#include <stdint.h>
 
 #include "base/str.h"
 #include "cli/connect/meta_link.h"

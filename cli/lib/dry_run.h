@@ -4,8 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 #include "base/base.h"
 
 /* Returns true during a dry run. Lower layers assert with it that a command has not skipped kw_cli_change. */

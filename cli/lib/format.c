@@ -10,7 +10,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 

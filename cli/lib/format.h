@@ -3,7 +3,6 @@
 
 #include <hiredis/hiredis.h>
 
-#include "base/base.h"
 #include "base/json.h"
 #include "base/str.h"
 

@@ -3,9 +3,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
 #include <sys/types.h>
+
+#include "base/base.h"
 
 struct kw_process {
     pid_t pid;      /* 0 if never started, or known to have exited */

@@ -2,7 +2,6 @@
 #include "cli/lib/report.h"
 
 #include <stdarg.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 

@@ -1,7 +1,6 @@
 /* Error messages, progress messages and exit codes. Main thread. */
 #pragma once
 
-#include "base/base.h"
 #include "base/str.h"
 
 enum kw_exit {

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 /* Catches SIGINT and SIGTERM, which then make kw_cli_screen_interrupted return true instead of killing the process. */
 void kw_cli_screen_catch_signals(void);

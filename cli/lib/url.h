@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 /* The kind of server that an address refers to. All servers of a kind share one login. */
 enum kw_cli_server {

@@ -20,7 +20,6 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/file.h"

@@ -6,8 +6,6 @@
 
 #include <hiredis/hiredis.h>
 #include <limits.h>
-#include <stdbool.h>
-#include <stdint.h>
 
 #include "cli/connect/meta_link.h"
 #include "cli/lib/local_state.h"

@@ -16,7 +16,6 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "base/random.h"
 #include "cli/command/command.h"

@@ -17,7 +17,6 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/base.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 

@@ -4,8 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "base/base.h"
 
 /* Exit statuses for a command that cannot be started, as in a shell. */
 enum { KW_CLI_JOB_NOT_EXECUTABLE = 126, KW_CLI_JOB_NOT_FOUND = 127 };

@@ -1,8 +1,6 @@
 /* Attaches a cluster to the metadata service. Main thread. */
 #pragma once
 
-#include <stdbool.h>
-
 #include "cli/command/command.h"
 #include "cli/connect/meta_link.h"
 #include "cluster/topology/seeds.h"

@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/str.h"
 #include "cli/command/command.h"
 #include "cli/connect/key_names.h"

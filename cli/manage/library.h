@@ -2,7 +2,8 @@
 #pragma once
 
 #include <hiredis/hiredis.h>
-#include <stdbool.h>
+
+#include "base/base.h"
 
 /*
  * Loads or replaces the library on every shard, through a proxy. On failure, returns false and sets `error`. Some

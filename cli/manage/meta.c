@@ -16,7 +16,6 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/file.h"
 #include "cli/command/command.h"
 #include "cli/inspect/status.h"

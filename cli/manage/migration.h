@@ -1,9 +1,6 @@
 /* Starts slot migrations and shows their progress. Main thread. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/str.h"
 #include "cli/command/command.h"
 #include "cli/connect/meta_link.h"

@@ -14,7 +14,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/net/address.h"

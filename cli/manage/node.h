@@ -1,9 +1,6 @@
 /* The actions of `keyway-cli node`. Each reports its own errors and returns an enum kw_exit. Main thread. */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
-
 #include "cli/connect/credentials.h"
 #include "cli/connect/meta_link.h"
 

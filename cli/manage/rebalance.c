@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"
 #include "cli/connect/node_pool.h"

@@ -4,9 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "cluster/acl/user.h"
 
 /* If several selectors deny a command, the reason with the highest value is reported. */

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/acl/permission_rules.h"
 
 enum { FLAGS_MAX = 3 };

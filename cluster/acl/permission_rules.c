@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/glob.h"
 
 /* ---- Keyway's own categories; all others come from the command table ---- */

@@ -4,7 +4,6 @@
 #include <stdatomic.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 
 #define SECOND_NS UINT64_C(1000000000)
 

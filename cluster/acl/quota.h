@@ -7,8 +7,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "base/base.h"
 
 enum kw_quota_kind { KW_QUOTA_CONNECTIONS, KW_QUOTA_REQUESTS, KW_QUOTA_BYTES, KW_QUOTA_KINDS };
 

@@ -4,9 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
-
 #include "base/digest.h"
 #include "base/str.h"
 #include "cluster/acl/permission_rules.h"

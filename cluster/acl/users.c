@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 
 enum { ERRORS_MAX_BYTES = 4096 }; /* parsing stops after this many bytes of errors */
 

@@ -4,9 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "cluster/acl/describe.h"
 #include "cluster/acl/user.h"
 

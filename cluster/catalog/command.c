@@ -8,7 +8,6 @@
 #include <stdatomic.h>
 #include <strings.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "base/server_dialect.h"
 #include "cluster/catalog/command_internal.h"

@@ -3,7 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/catalog/command.h"
 
 /* A lowercased name packed into two integers. This is lossless for names of up to 16 bytes. */

@@ -8,7 +8,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/random.h"
 #include "base/resp/command_writer.h"
 #include "cluster/catalog/serving.h"

@@ -8,7 +8,6 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "base/server_dialect.h"
 #include "cluster/slot.h"

@@ -3,8 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
-
 static const struct kw_serving rows[] = {
 #define LOCAL(name_, function, when_, traits_)                                                                         \
     {.name = name_,                                                                                                    \

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stddef.h>
+#include "base/base.h"
 
 enum kw_serve {
     KW_SERVE_KEYS,      /* routed by its keys; the default for commands without a row */

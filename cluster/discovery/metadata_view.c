@@ -12,7 +12,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/discovery/internal.h"
 #include "cluster/topology/topology_internal.h"
 

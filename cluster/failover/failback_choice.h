@@ -6,8 +6,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 #include "base/arg.h"
 
 struct kw_failback_settings {

@@ -7,8 +7,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 #include "cluster/nodes/node_info.h"
 
 /* Accuracy of the estimate, from worst to best. */

@@ -7,9 +7,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
-
 #include "cluster/failover/operation_record.h"
 #include "cluster/nodes/node_info.h"
 

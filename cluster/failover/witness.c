@@ -4,7 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/failover/in_sync_rules.h"
 
 static bool is_replica_of(const struct kw_failover_input *input, unsigned index, unsigned primary) {

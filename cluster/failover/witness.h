@@ -6,8 +6,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 #include "cluster/failover/plan.h"
 
 /* Key of the record, in the metadata table "families", that a proxy writes before it uses a level of "durable". */

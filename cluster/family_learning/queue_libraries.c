@@ -8,7 +8,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/family_patterns.h"
 
 enum { COMPANIONS_MIN = 3 };

@@ -6,10 +6,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
 
 enum { KW_QUEUE_PREFIX_SIZE = 127, KW_QUEUE_PATTERN_SIZE = KW_QUEUE_PREFIX_SIZE + 4, KW_QUEUE_SHAPES_SIZE = 256 };

@@ -4,7 +4,6 @@
 #include <ctype.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/hash.h"
 
 static uint32_t hash_bytes(uint32_t hash, struct kw_arg text) {

@@ -5,10 +5,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/family_learning/queue_libraries.h"

@@ -2,11 +2,9 @@
 #include "cluster/keyspace/family.h"
 
 #include <ctype.h>
-#include <stdbool.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/keyspace/family_internal.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/numbered_databases.h"

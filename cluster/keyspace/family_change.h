@@ -1,9 +1,6 @@
 /* Edits and compares lists of key families (family.h). No I/O; thread-safe. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/keyspace/family.h"

@@ -1,9 +1,6 @@
 /* The parsed form of key families, shared by family*.c. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/family_patterns.h"
 #include "base/str.h"
 #include "cluster/keyspace/family.h"

@@ -1,12 +1,10 @@
 /* Builds a list of families from configuration lines, with its canonical text and its forms for the nodes. */
 #include <ctype.h>
 #include <limits.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/hash.h"

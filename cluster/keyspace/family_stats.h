@@ -1,9 +1,6 @@
 /* Per-worker counters for each key family, shown by KEYWAY FAMILY STATS. Not thread-safe. */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
 
 enum kw_family_event {

@@ -7,8 +7,6 @@
 #include <stdatomic.h>
 #include <string.h>
 
-#include "base/base.h"
-
 /* Cases that COMMAND cannot describe: key names in replies, patterns, database numbers and nested commands. */
 static const struct {
     enum kw_name_rule rule;

@@ -4,8 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 #include "cluster/catalog/command.h"
 
 enum kw_name_rule {

@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/keyspace/family.h"
 
 /* Columns: database, tag, slot of the tag. */

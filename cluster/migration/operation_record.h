@@ -8,9 +8,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/str.h"
 #include "cluster/migration/slot_set.h"
 #include "cluster/topology/topology.h"

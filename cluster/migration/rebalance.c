@@ -10,7 +10,6 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "cluster/keyspace/numbered_databases.h"
 
 static bool has_database(unsigned slot) {

@@ -2,7 +2,6 @@
 #include "cluster/migration/slot_set.h"
 
 #include "base/arg.h"
-#include "base/base.h"
 
 unsigned kw_slot_set_count(const struct kw_slot_set *set) {
     unsigned count = 0;

@@ -1,10 +1,6 @@
 /* A set of hash slots, with the text form "0-99,120,300-341". No I/O. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/str.h"
 #include "cluster/slot.h"
 

@@ -12,7 +12,7 @@
  */
 #pragma once
 
-#include <stdint.h>
+#include "base/base.h"
 
 enum { KW_PACE_MIN = 25 /* percent */, KW_PACE_KEYS_MIN = 32, KW_PACE_KEYS_MAX = 500 };
 

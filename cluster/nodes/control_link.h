@@ -9,8 +9,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
 #include <uv.h>
 
 #include "base/tls/certificates.h"

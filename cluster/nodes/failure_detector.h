@@ -16,7 +16,6 @@
  */
 #pragma once
 
-#include <stdint.h>
 #include <uv.h>
 
 #include "cluster/nodes/control_link.h"

@@ -17,7 +17,6 @@
 #include <string.h>
 #include <strings.h>
 
-#include "base/base.h"
 #include "base/config/config.h"
 #include "base/glob.h"
 #include "base/secret.h"

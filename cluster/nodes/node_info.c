@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "cluster/nodes/server_module.h"
 
 enum { LAST_COMMON_FORMAT = 702 }; /* Redis 7.2 wrote the last format that both Redis and Valkey read */

@@ -1,10 +1,6 @@
 /* The INFO fields that failover and the metrics need, and the health states of a Redis node. No I/O. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
 
 enum kw_health {

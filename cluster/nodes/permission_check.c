@@ -12,7 +12,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/secret.h"
 #include "cluster/nodes/restart_risk.h"
 #include "cluster/redis_reply.h"

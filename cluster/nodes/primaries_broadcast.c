@@ -2,7 +2,6 @@
 #include "cluster/nodes/primaries_broadcast.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/topology/topology.h"
 
 struct primary {

@@ -4,8 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
-
 static const struct release {
     const char *product;
     long series, patch; /* the series is as in kw_node_info_release() */

@@ -4,7 +4,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 

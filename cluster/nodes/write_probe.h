@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 enum { KW_SCRIPT_PROBE_ARGS = 4, KW_WRITE_PROBE_ARGS = 4, KW_USER_PROBE_ARGS = 6 };
 

@@ -5,10 +5,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "cluster/topology/seeds.h"
 
 enum { KW_PROXY_ID_LEN = 40 };

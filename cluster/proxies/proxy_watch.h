@@ -1,7 +1,6 @@
 /* Health checks of other proxies, for the Sentinel port and for cluster clients. Runs on the event loop's thread. */
 #pragma once
 
-#include <stdbool.h>
 #include <sys/queue.h>
 #include <uv.h>
 

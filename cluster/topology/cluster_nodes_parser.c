@@ -13,7 +13,6 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "base/net/address.h"
 #include "cluster/topology/topology_internal.h"

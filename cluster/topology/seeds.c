@@ -1,7 +1,6 @@
 /* Parses and validates seed addresses. One invalid entry fails the entire list. */
 #include "cluster/topology/seeds.h"
 
-#include <stdbool.h>
 #include <string.h>
 
 #include "base/alloc.h"

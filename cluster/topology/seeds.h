@@ -1,8 +1,7 @@
 /* Seeds are the addresses that discovery starts from: "10.0.0.1:7000, redis-2:7000, [::1]:7000". Thread-safe. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
+#include "base/base.h"
 
 enum { KW_SEEDS_MAX = 128, KW_SEED_HOST_MAX = 255 };
 

@@ -22,7 +22,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/hash.h"
 #include "cluster/topology/topology_internal.h"
 

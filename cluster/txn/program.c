@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
 #include "cluster/txn/blocking_xread.h"

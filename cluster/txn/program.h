@@ -4,10 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
 #include "base/digest.h"
 #include "base/resp/value_reader.h"

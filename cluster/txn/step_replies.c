@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator_internal.h"

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/keyspace/numbered_databases.h"

@@ -6,7 +6,6 @@
 #include <strings.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/redis_reply.h"
 #include "lua/client_scripts/key_analysis.h"
 #include "lua/client_scripts/script.h"

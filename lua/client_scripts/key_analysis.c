@@ -12,7 +12,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/client_scripts/tokens.h"

@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/txn/program.h"
 #include "lua/client_scripts/functions.h"

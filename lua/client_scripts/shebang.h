@@ -1,9 +1,6 @@
 /* Parses a script's header: flags ("#!lua flags=no-writes") and a title ("-- name: reserve"). Thread-safe. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/str.h"
 
 /* Returns false, and writes Redis's error to the empty string `error`, if the script has an invalid first line. */

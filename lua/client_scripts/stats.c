@@ -1,8 +1,6 @@
 /* Keeps the latencies in a histogram with four buckets for each power of two. */
 #include "lua/client_scripts/stats.h"
 
-#include "base/base.h"
-
 enum { FIRST_US = 8, STEPS = 4 };
 
 static unsigned bucket_of(uint64_t us) {

@@ -1,8 +1,7 @@
 /* The call counts and latencies of a script or function on one worker. Not thread-safe. */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "base/base.h"
 
 enum { KW_SCRIPT_BUCKETS = 96 }; /* four per power of two, starting at 8 us */
 

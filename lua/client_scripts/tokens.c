@@ -4,8 +4,6 @@
 #include <ctype.h>
 #include <string.h>
 
-#include "base/base.h"
-
 static bool is_name_char(char c) {
     return isalnum((unsigned char)c) || c == '_';
 }

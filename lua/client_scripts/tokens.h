@@ -6,8 +6,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
+#include "base/base.h"
 
 enum kw_lua_kind { KW_LUA_END, KW_LUA_NAME, KW_LUA_NUMBER, KW_LUA_STRING, KW_LUA_SYMBOL };
 

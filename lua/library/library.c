@@ -4,7 +4,6 @@
 #include <string.h>
 #include <strings.h>
 
-#include "base/base.h"
 #include "lua/scripts/embedded.h"
 
 enum { FUNCTIONS_MAX = 128 };

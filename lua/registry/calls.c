@@ -1,7 +1,6 @@
 /* Scans RESP commands for script calls, to register their scripts or replace EVALSHA with EVAL. */
 #include "lua/registry/calls.h"
 
-#include "base/base.h"
 #include "base/resp/request_parser.h"
 #include "lua/registry/scripts.h"
 #include "lua/registry/sent_scripts.h"

@@ -1,9 +1,6 @@
 /* Finds script calls in RESP commands bound for a node, both by source (EVAL) and by SHA-1 (EVALSHA). Thread-safe. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"

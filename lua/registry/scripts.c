@@ -10,7 +10,6 @@
 #include <uv.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/digest.h"
 #include "base/hash.h"
 #include "base/table.h"

@@ -6,9 +6,6 @@
 #pragma once
 
 #include <ctype.h>
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <string.h>
 
 #include "base/digest.h"

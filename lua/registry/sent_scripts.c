@@ -2,7 +2,6 @@
 #include "lua/registry/sent_scripts.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "lua/registry/scripts.h"
 
 enum { SET_INITIAL = 16, SET_MAX = 8192 };

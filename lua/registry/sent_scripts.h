@@ -1,8 +1,7 @@
 /* The set of scripts loaded over one backend connection, which owns it. Zero-initialize it. Not thread-safe. */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "base/base.h"
 
 struct kw_script_entry {
     uint64_t key;  /* 0 marks a free entry */

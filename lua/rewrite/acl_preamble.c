@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/glob.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/client_scripts/key_analysis.h"

@@ -3,7 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/scripts/embedded.h"

@@ -7,8 +7,6 @@
  */
 #pragma once
 
-#include <stddef.h>
-
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"

@@ -3,7 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/keyspace/family.h"

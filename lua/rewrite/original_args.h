@@ -1,8 +1,6 @@
 /* Recovers a client's original command from the rewritten one sent to a node, for MONITOR, SLOWLOG and replays. */
 #pragma once
 
-#include <stddef.h>
-
 #include "base/arg.h"
 
 struct kw_command;

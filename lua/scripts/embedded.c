@@ -5,7 +5,6 @@
 #include <pthread.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/txn/program.h"
 
 const char *kw_lua_append_until(struct kw_str *out, const char *script, const char *placeholder) {

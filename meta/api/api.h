@@ -4,7 +4,6 @@
  */
 #pragma once
 
-#include <stddef.h>
 #include <uv.h>
 
 #include "base/config/config.h"

@@ -2,7 +2,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/secret.h"
 #include "meta/api/api_internal.h"
 

@@ -8,7 +8,6 @@
  */
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/api/api_internal.h"
 #include "raft/pages/hash.h"

@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "meta/api/call.h"

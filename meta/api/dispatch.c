@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "meta/api/api_internal.h"
 #include "raft/pages/hash.h"
 

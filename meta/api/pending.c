@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "meta/api/api_internal.h"
 #include "raft/pages/bytes.h"

@@ -3,7 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "base/resp/value_reader.h"
 

@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/api/call.h"
 #include "meta/locks/prefix/state/emulation.h"

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/glob.h"
 #include "meta/api/call.h"
 #include "raft/pages/bytes.h"

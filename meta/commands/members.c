@@ -1,7 +1,6 @@
 /* KEYWAY META LIST, ADD, REMOVE and TRANSFER: the membership and leadership of the metadata service. */
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/api/call.h"
 #include "meta/status/status.h"

@@ -3,7 +3,6 @@
  * several writes atomically.
  */
 
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/api/call.h"
 #include "meta/locks/state/lock.h"

@@ -4,7 +4,6 @@
  */
 #include <stdio.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "meta/api/call.h"
 #include "meta/failover/failover.h"

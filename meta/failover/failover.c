@@ -4,7 +4,6 @@
  */
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "meta/failover/internal.h"
 

@@ -3,7 +3,6 @@
 
 #include <sys/queue.h>
 
-#include "base/base.h"
 #include "cluster/failover/in_sync_rules.h"
 #include "cluster/failover/plan.h"
 #include "meta/failover/failover.h"

@@ -14,7 +14,6 @@
 #include <time.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/failover/lost_writes_estimate.h"

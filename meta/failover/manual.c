@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/failover/internal.h"
 #include "meta/failover/migration_handover.h"

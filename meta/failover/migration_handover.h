@@ -4,8 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 #include "base/str.h"
 #include "cluster/failover/operation_record.h"
 #include "cluster/migration/operation_record.h"

@@ -2,7 +2,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/failover/internal.h"
 #include "meta/failover/migration_handover.h"

@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "lua/scripts/embedded.h"
 #include "meta/failover/internal.h"

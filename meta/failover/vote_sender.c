@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "cluster/nodes/control_link.h"
 #include "raft/node.h"

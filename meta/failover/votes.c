@@ -3,8 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
-
 enum { VALID_MS = 1000 };
 
 void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health, bool busy) {

@@ -4,9 +4,6 @@
  */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/str.h"
 #include "cluster/nodes/node_info.h"
 #include "meta/state/slot_map.h"

@@ -5,7 +5,6 @@
 #include "meta/families/commands.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/family_stats.h"
 #include "meta/families/learning.h"

@@ -5,7 +5,6 @@
  */
 #include "meta/families/learning.h"
 
-#include "base/base.h"
 #include "meta/families/learning_internal.h"
 
 struct kw_learning_state *kw_learning_state(const struct kw_api *api) {

@@ -9,7 +9,6 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/keyspace/family_change.h"

@@ -3,7 +3,6 @@
 
 #include <sys/queue.h>
 
-#include "base/base.h"
 #include "cluster/keyspace/family.h"
 #include "meta/families/move.h"
 #include "meta/families/round.h"

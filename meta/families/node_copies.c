@@ -1,7 +1,6 @@
 /* Keeps the primaries' copy of the families current, or adopts it if it is newer than that of the service. */
 #include <sys/queue.h>
 
-#include "base/base.h"
 #include "cluster/redis_reply.h"
 #include "meta/families/move_internal.h"
 

@@ -4,7 +4,6 @@
  */
 #include "meta/history/commands.h"
 
-#include "base/base.h"
 #include "base/secret.h"
 #include "cluster/migration/operation_record.h"
 

@@ -5,8 +5,6 @@
  */
 #pragma once
 
-#include <stdint.h>
-
 #include "base/clock.h"
 #include "cluster/nodes/failure_detector.h"
 

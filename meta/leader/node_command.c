@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 
 void kw_node_command_deinit(struct kw_node_command *command) {
     kw_str_deinit(&command->bytes);

@@ -1,8 +1,6 @@
 /* The step timer, Raft submissions and reference counting that the failover and the migration share. */
 #include "meta/leader/task.h"
 
-#include "base/base.h"
-
 void kw_task_init(struct kw_task *task, uv_loop_t *loop, struct kw_raft_node *raft_node, uv_timer_cb run,
                   void (*destroy)(void *owner), void *owner) {
     KW_ASSERT(run && destroy);

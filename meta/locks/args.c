@@ -1,7 +1,6 @@
 /* Parses and validates the arguments of LOCK and SESSION commands. No I/O. */
 #include <string.h>
 
-#include "base/base.h"
 #include "meta/locks/commands.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"

@@ -13,7 +13,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/locks/commands.h"
 #include "meta/locks/lease_expiry.h"

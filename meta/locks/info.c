@@ -1,6 +1,5 @@
 /* LOCK INFO, LOCK LIST, SESSION LIST and KEYWAY HOLDERS. These are linearizable reads, which only the leader serves. */
 
-#include "base/base.h"
 #include "meta/locks/commands.h"
 
 enum { SHOWN_MAX = 100, COUNT = 100, COUNT_MAX = 1000, LISTED_MAX = 128 };

@@ -11,7 +11,6 @@
 #include "meta/locks/lease_expiry.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/str.h"

@@ -1,7 +1,6 @@
 /* Enforces and reports storage quotas. They derive from the largest backup that can be restored. */
 #include "meta/locks/quota.h"
 
-#include "base/base.h"
 #include "meta/locks/prefix/state/emulation.h"
 
 enum {

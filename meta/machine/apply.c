@@ -7,7 +7,6 @@
  * Versions count writes and are never below the entry's index, so two writes in one entry have different versions. They
  * start at the wall clock when a service is created or restored, so no version is reused after data loss.
  */
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/history/state/hooks.h"
 #include "meta/locks/prefix/state/emulation.h"

@@ -2,7 +2,6 @@
  * Connects the state machine to the Raft node, and loads snapshots. Loading builds and validates a separate state, and
  * swaps it in at the end, so a failure changes nothing.
  */
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/state/lock.h"

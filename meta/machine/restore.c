@@ -15,7 +15,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "cluster/keyspace/family.h"
 #include "meta/history/state/hooks.h"

@@ -2,7 +2,6 @@
  * KEYWAY NODECONFIG: the Redis settings that clients have changed with CONFIG SET through a proxy. The leader reapplies
  * them to nodes that restart or join (meta/maintenance/maintenance.h).
  */
-#include "base/base.h"
 #include "base/error.h"
 #include "cluster/nodes/node_config.h"
 #include "meta/api/call.h"

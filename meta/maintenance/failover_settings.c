@@ -2,7 +2,6 @@
 #include <hiredis/hiredis.h>
 #include <stdio.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "cluster/nodes/node_config.h"
 #include "cluster/nodes/server_module.h"

@@ -13,7 +13,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/nodes/releases.h"

@@ -7,9 +7,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
-
 #include "base/str.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/topology/topology.h"

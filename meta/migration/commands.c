@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/migration/rebalance.h"
 #include "cluster/nodes/server_module.h"
 #include "meta/api/call.h"

@@ -3,7 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "meta/failover/migration_handover.h"
 
 enum { COOLDOWN_MS = 60 * 1000 };

@@ -11,9 +11,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
-
 #include "cluster/migration/operation_record.h"
 #include "meta/state/slot_map.h"
 

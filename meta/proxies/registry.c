@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/table.h"
 #include "cluster/proxies/lease.h"
 #include "meta/failover/failover.h"

@@ -7,7 +7,6 @@
  * with its answer, or with null if that did not arrive within ANSWER_MS or was too large.
  */
 #include "base/alloc.h"
-#include "base/base.h"
 #include "meta/proxies/registry.h"
 #include "meta/state/proxy_record.h"
 

@@ -12,7 +12,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/digest.h"
 #include "base/table.h"
 #include "meta/proxies/registry.h"

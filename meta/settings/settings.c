@@ -6,7 +6,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/bind.h"

@@ -4,9 +4,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/config/config.h"
 #include "base/daemon/daemon.h"
 #include "base/status/settings.h"

@@ -4,8 +4,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/base.h"
-
 static const uint32_t first_version[] = {
     [1] = 0, /* every version reads it */
 };

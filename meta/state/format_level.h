@@ -5,8 +5,7 @@
  */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
+#include "base/base.h"
 
 enum { KW_FORMAT_LEVEL = 1 }; /* highest level that this build supports; each has a row in format_level.c */
 

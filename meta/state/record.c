@@ -13,7 +13,6 @@
 #include <string.h>
 #include <strings.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"

@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"

@@ -5,10 +5,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "meta/state/record.h"
 #include "meta/state/state.h"
 #include "raft/pages/pages.h"

@@ -13,7 +13,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/state/slot_map_internal.h"
 #include "raft/pages/hash.h"

@@ -2,7 +2,6 @@
 #include "meta/state/state.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/state/state_internal.h"
 

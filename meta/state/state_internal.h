@@ -1,8 +1,6 @@
 /* The definition of the replicated state, for the code that changes it: meta/machine/ and the features' state/. */
 #pragma once
 
-#include <stdbool.h>
-
 #include "base/str.h"
 #include "meta/state/request_deduplication.h"
 #include "meta/state/state.h"

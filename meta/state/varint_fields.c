@@ -1,8 +1,6 @@
 /* Encodes a u16 mask, then each nonzero field as a LEB128 varint: seven bits per byte, least significant first. */
 #include "meta/state/varint_fields.h"
 
-#include "base/base.h"
-
 enum { GROUP_BITS = 7, GROUP_MASK = 127, MORE = 128, GROUPS_MAX = 10, MASK_SIZE = 2 };
 
 static size_t write_varint(unsigned char *at, uint64_t value) {

@@ -4,8 +4,6 @@
  */
 #pragma once
 
-#include <stdint.h>
-
 #include "base/str.h"
 #include "raft/pages/bytes.h"
 

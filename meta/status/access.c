@@ -5,7 +5,6 @@
 #include <stdio.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "meta/failover/failover.h"
 #include "meta/status/status.h"
 

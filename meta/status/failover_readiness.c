@@ -2,7 +2,6 @@
 #include "meta/status/failover_readiness.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/failover/plan.h"
 #include "meta/failover/failover.h"
 #include "meta/history/commands.h"

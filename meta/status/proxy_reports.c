@@ -6,7 +6,6 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/json.h"
 #include "meta/failover/vote_sender.h"
 #include "meta/status/status.h"

@@ -1,7 +1,6 @@
 /* KEYWAY SHARDS, NODES, SLOTS and MAP: the slot map in readable and binary formats. */
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
 #include "meta/status/failover_readiness.h"

@@ -3,7 +3,6 @@
  * the service's part of the status page in one reply, for the pages of the proxies.
  */
 #include "base/status/site.h"
-#include "base/base.h"
 #include "base/resp/json.h"
 #include "meta/api/call.h"
 #include "meta/history/commands.h"

@@ -5,7 +5,6 @@
 
 #include "meta/status/status.h"
 #include "base/alloc.h"
-#include "base/base.h"
 #include "meta/failover/failover.h"
 #include "meta/migration/migrator.h"
 #include "meta/proxies/registry.h"

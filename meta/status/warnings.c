@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/restore.h"
 #include "meta/failover/failover.h"

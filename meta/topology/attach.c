@@ -4,7 +4,6 @@
  */
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "cluster/family_learning/learner.h"
 #include "cluster/migration/operation_record.h"

@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/random.h"
 #include "base/server_dialect.h"
 #include "cluster/acl/check.h"

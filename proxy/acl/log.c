@@ -11,7 +11,6 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/warning.h"
 #include "proxy/acl/access.h"

@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/random.h"
 #include "cluster/nodes/primaries_broadcast.h"
 #include "cluster/redis_reply.h"

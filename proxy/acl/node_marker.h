@@ -8,8 +8,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
 #include <uv.h>
+
+#include "base/base.h"
 
 struct kw_settings;
 struct kw_topology;

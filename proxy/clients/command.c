@@ -8,7 +8,6 @@
 #include <stdlib.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/value_reader.h"
 #include "cluster/topology/topology.h"
 #include "proxy/clients/command.h"

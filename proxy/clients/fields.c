@@ -6,7 +6,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/topology/server_profile.h"
 #include "proxy/core/worker.h"

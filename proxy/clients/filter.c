@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/acl/users.h"
 #include "cluster/topology/topology.h"
 #include "proxy/clients/fields.h"

@@ -7,7 +7,6 @@
 
 #include <limits.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/str.h"
 #include "lua/client_scripts/script.h"

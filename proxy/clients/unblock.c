@@ -7,7 +7,6 @@
 #include "proxy/clients/command.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -13,7 +13,6 @@
 #include <string.h>
 #include <uv.h>
 
-#include "base/base.h"
 #include "cluster/proxies/proxies.h"
 #include "cluster/proxies/proxy_watch.h"
 #include "cluster/slot.h"

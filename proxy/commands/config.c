@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/config/config.h"
 #include "base/glob.h"
 #include "base/resp/command_writer.h"

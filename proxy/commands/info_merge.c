@@ -6,14 +6,12 @@
 
 #include <ctype.h>
 #include <stdarg.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/nodes/node_info.h"
 
 enum combine {

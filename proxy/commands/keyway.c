@@ -3,7 +3,6 @@
  * or change cluster-wide state, to the metadata service.
  */
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/secret.h"
 #include "proxy/clients/command.h"
 #include "proxy/commands/commands.h"

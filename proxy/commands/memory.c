@@ -4,7 +4,6 @@
  */
 #include <stdlib.h>
 
-#include "base/base.h"
 #include "cluster/redis_reply.h"
 #include "proxy/session/all_shards.h"
 #include "proxy/session/call.h"

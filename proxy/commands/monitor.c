@@ -6,11 +6,9 @@
 #include "proxy/commands/monitor.h"
 
 #include <stdatomic.h>
-#include <stdint.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/resp/request_parser.h"
 #include "base/secret.h"

@@ -1,8 +1,7 @@
 /* What WAIT knows about a client's earlier writes. Worker thread only. */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "base/base.h"
 
 struct kw_pipeline;
 struct kw_worker;

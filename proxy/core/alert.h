@@ -6,9 +6,9 @@
 #pragma once
 
 #include <stdatomic.h>
-#include <stdbool.h>
-#include <stdint.h>
 #include <uv.h>
+
+#include "base/base.h"
 
 /* The low bits are flags, and both pause bits may be set. The remaining bits count the clients in MONITOR. */
 enum {

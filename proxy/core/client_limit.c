@@ -1,7 +1,6 @@
 /* Splits the descriptor budget (base/net/descriptors.h) between clients and links. Only CONFIG SET can fail. */
 #include "proxy/core/server.h"
 
-#include "base/base.h"
 #include "base/net/descriptors.h"
 #include "base/warning.h"
 #include "proxy/settings/settings.h"

@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/metrics/sketch.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"

@@ -5,11 +5,7 @@
  */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/str.h"
 #include "base/table.h"
 #include "cluster/catalog/planner.h"

@@ -4,7 +4,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 

@@ -2,13 +2,11 @@
 #include "proxy/core/request.h"
 
 #include <stdarg.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "base/resp/reply_scanner.h"
 #include "base/resp/request_parser.h"

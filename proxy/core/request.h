@@ -14,12 +14,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/buffer.h"
 #include "cluster/catalog/command.h"
 

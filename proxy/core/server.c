@@ -2,7 +2,6 @@
 #include "proxy/core/server.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/acl/users.h"
 #include "proxy/core/worker.h"
 

@@ -13,7 +13,6 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/net/address.h"
 #include "base/resp/request_parser.h"

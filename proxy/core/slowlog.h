@@ -6,8 +6,6 @@
  */
 #pragma once
 
-#include <stdint.h>
-
 #include "base/arg.h"
 #include "base/net/address.h"
 #include "base/str.h"

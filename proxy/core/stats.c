@@ -5,7 +5,6 @@
 #include <uv.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 
 void kw_stats_deinit(struct kw_stats *stats) {
     kw_free(stats->commands);

@@ -4,9 +4,6 @@
  */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/metrics/histogram.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"

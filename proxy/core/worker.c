@@ -2,7 +2,6 @@
 #include "proxy/core/worker.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/core/pipeline.h"
 
 enum { READ_CHUNK = 64 * 1024, PAUSE_US = 500 * 1000 /* a worker reads the clock ten times per second */ };

@@ -7,12 +7,9 @@
 #pragma once
 
 #include <stdatomic.h>
-#include <stdbool.h>
-#include <stdint.h>
 #include <sys/queue.h>
 #include <uv.h>
 
-#include "base/base.h"
 #include "base/buffer.h"
 #include "base/clock.h"
 #include "base/resp/request_parser.h"
@@ -134,7 +131,7 @@ struct kw_worker {
     /* Features. Each creates and frees its own state. */
     struct kw_worker_keyspace keyspace;
     struct kw_worker_scripts scripts;
-    struct kw_txn_scheduler *txn;     /* NULL until needed; see txn/scheduler.h */
+    struct kw_txn_scheduler *txn;  /* NULL until needed; see txn/scheduler.h */
     struct kw_meta_client *leader; /* NULL until needed; see leader_client.h */
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;

@@ -1,8 +1,6 @@
 /* The one check that every command passes, whether it is forwarded, planned, queued or streamed. Worker thread only. */
 #pragma once
 
-#include <stdbool.h>
-
 #include "base/resp/request_parser.h"
 #include "base/str.h"
 

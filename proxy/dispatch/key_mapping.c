@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/buffer.h"
 #include "base/resp/command_writer.h"
 #include "cluster/catalog/command.h"

@@ -1,7 +1,6 @@
 /* Runs the commands that the proxy handles itself. */
 #include "proxy/dispatch/run.h"
 
-#include "base/base.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"

@@ -4,11 +4,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
 #include <string.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/numbered_databases.h"

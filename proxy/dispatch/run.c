@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "base/server_dialect.h"
 #include "cluster/catalog/node_user_permissions.h"

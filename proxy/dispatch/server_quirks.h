@@ -1,8 +1,6 @@
 /* Workarounds for commands that a server would mishandle behind a proxy. Call on the worker's thread. */
 #pragma once
 
-#include <stdbool.h>
-
 #include "cluster/catalog/command.h"
 #include "proxy/dispatch/key_mapping.h"
 

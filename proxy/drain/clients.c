@@ -14,7 +14,6 @@
 #include <arpa/inet.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

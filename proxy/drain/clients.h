@@ -1,8 +1,6 @@
 /* The closing phase of a drain, in which a worker redirects or closes its clients. See drain.h. */
 #pragma once
 
-#include <stdbool.h>
-
 #include "cluster/topology/seeds.h"
 
 struct kw_session;

@@ -9,7 +9,6 @@
 
 #include <arpa/inet.h>
 
-#include "base/base.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/call.h"

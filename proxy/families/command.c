@@ -2,7 +2,6 @@
 #include "proxy/families/command.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/config/config.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/numbered_databases.h"

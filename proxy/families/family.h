@@ -1,7 +1,7 @@
 /* Applies key families (cluster/keyspace/family.h) to commands in database 0. Call on the worker's thread. */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 struct kw_arg;
 struct kw_call;

@@ -2,7 +2,6 @@
 #include "proxy/families/remap_requests.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/rewrite/original_args.h"

@@ -11,7 +11,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/key_name_positions.h"

@@ -1,9 +1,6 @@
 /* Commands that act on an entire database or move keys to another one. Call on the worker's thread. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/arg.h"
 #include "cluster/catalog/command.h"
 #include "proxy/session/call.h"

@@ -12,7 +12,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/hash.h"
 #include "base/resp/command_writer.h"
 #include "base/server_dialect.h"

@@ -4,8 +4,6 @@
  */
 #include "proxy/keyspace/scan_cursor.h"
 
-#include "base/base.h"
-
 enum { FORM_BITS = 3, EXACT_BITS = 53, ALTERNATE_BITS = 0x55555555 };
 
 /* In order of preference. The last form is the fallback. */

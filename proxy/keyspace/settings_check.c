@@ -9,7 +9,6 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/numbered_databases.h"

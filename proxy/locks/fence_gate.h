@@ -16,8 +16,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 #include "base/arg.h"
 #include "base/str.h"
 

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/catalog/planner.h"

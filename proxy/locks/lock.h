@@ -1,9 +1,6 @@
 /* Forwards LOCK and SESSION to the metadata service, and renews per-connection leases. Call on the worker's thread. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/arg.h"
 
 struct kw_command_call;

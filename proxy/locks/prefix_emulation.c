@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "lua/registry/scripts.h"
 #include "meta/locks/prefix/state/emulation.h"

@@ -6,7 +6,6 @@
 #include "proxy/meta/call.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "base/random.h"
 #include "proxy/core/server.h"

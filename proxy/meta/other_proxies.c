@@ -6,7 +6,6 @@
  * thread, and run on a worker as a request without a client.
  */
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/value_reader.h"
 #include "base/warning.h"
 #include "meta/state/proxy_record.h"

@@ -5,7 +5,6 @@
 #include "proxy/meta/script_flush.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "lua/registry/scripts.h"
 #include "meta/client/meta_client.h"
 #include "proxy/core/server.h"

@@ -4,8 +4,9 @@
  */
 #pragma once
 
-#include <stdint.h>
 #include <uv.h>
+
+#include "base/base.h"
 
 struct kw_flush;
 struct kw_meta_client;

@@ -18,7 +18,6 @@
  */
 #include <string.h>
 
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "cluster/slot.h"
 #include "proxy/core/request.h"

@@ -1,6 +1,5 @@
 /* SUBSCRIBE and related commands. PUBSUB lists the channels of every shard, and counts only on a channel's own. */
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/table.h"
 #include "lua/scripts/event_markers.h"
 #include "proxy/core/stats.h"

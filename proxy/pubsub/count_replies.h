@@ -6,7 +6,7 @@
  */
 #pragma once
 
-#include <stddef.h>
+#include "base/base.h"
 
 struct kw_link;
 struct kw_request;

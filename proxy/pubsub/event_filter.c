@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/table.h"
 #include "cluster/slot.h"
 #include "cluster/topology/topology.h"

@@ -10,9 +10,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
-
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/migration/slot_set.h"

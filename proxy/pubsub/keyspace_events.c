@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/buffer.h"
 #include "base/glob.h"
 #include "base/resp/value_reader.h"

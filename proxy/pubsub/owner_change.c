@@ -14,7 +14,6 @@
  * across channels.
  */
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/hash.h"
 #include "cluster/migration/slot_set.h"
 #include "lua/scripts/event_markers.h"

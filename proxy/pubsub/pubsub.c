@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/glob.h"
 #include "base/str.h"
 #include "cluster/acl/check.h"

@@ -2,7 +2,6 @@
  * (connections). */
 #pragma once
 
-#include <stdint.h>
 #include <sys/queue.h>
 
 #include "base/buffer.h"

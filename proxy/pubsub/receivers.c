@@ -5,7 +5,6 @@
 #include <uv.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/glob.h"
 #include "base/table.h"
 

@@ -5,7 +5,6 @@
 #include "proxy/pubsub/restart_cut.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "lua/scripts/event_markers.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub_internal.h"

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/keyspace_events.h"

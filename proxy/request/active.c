@@ -5,7 +5,6 @@
 #include "proxy/request/active.h"
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/node_history.h"

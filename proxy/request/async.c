@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/request/active.h"

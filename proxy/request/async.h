@@ -5,8 +5,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-
 #include "base/arg.h"
 #include "base/str.h"
 #include "proxy/core/request.h"

@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/digest.h"
 #include "base/resp/command_writer.h"
 #include "proxy/core/pipeline.h"

@@ -5,7 +5,6 @@
 #include <stdatomic.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"

@@ -13,7 +13,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/core/server.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/route.h"

@@ -8,12 +8,8 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/table.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"

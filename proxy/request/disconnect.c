@@ -1,7 +1,6 @@
 /* Detaches requests from their pipeline. Each is freed now, or left to the link or the task that still refers to it. */
 #include "proxy/request/disconnect.h"
 
-#include "base/base.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"

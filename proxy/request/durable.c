@@ -6,7 +6,6 @@
 
 #include <stdio.h>
 
-#include "base/base.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"

@@ -5,9 +5,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 

@@ -6,7 +6,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"

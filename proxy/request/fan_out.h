@@ -4,8 +4,6 @@
  */
 #pragma once
 
-#include <stdint.h>
-
 #include "cluster/catalog/planner.h"
 #include "proxy/core/request.h"
 

@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 struct kw_link;
 struct kw_node;

@@ -4,7 +4,6 @@
  */
 #include "proxy/request/lock_retry.h"
 
-#include "base/base.h"
 #include "base/error.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/nodes/server_module.h"

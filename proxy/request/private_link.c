@@ -5,7 +5,6 @@
  */
 #include "proxy/request/private_link.h"
 
-#include "base/base.h"
 #include "base/error.h"
 #include "base/resp/command_writer.h"
 #include "proxy/core/pipeline.h"

@@ -9,7 +9,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/module_version.h"
 #include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"

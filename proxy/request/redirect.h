@@ -1,8 +1,7 @@
 /* Handles redirects and transient errors from nodes transparently, while the client waits. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
+#include "base/base.h"
 
 struct kw_link;
 struct kw_request;

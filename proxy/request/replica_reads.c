@@ -1,7 +1,6 @@
 /* `read-from`: chooses the replica for a read, and measures the round-trip times to the nodes. */
 #include "proxy/request/route.h"
 
-#include "base/base.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

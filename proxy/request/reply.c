@@ -5,11 +5,9 @@
  * When a link is lost, reads, blocking commands and requests that were not fully written are retried. Any other request
  * fails with -INDOUBT, because it may have run.
  */
-#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/resp/request_parser.h"
 #include "base/resp/value_reader.h"
 #include "cluster/topology/topology.h"

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/glob.h"
 #include "base/resp/request_parser.h"
 #include "cluster/keyspace/key_name_positions.h"

@@ -1,7 +1,6 @@
 /* Chooses the link for each request: first the node, then the kind of link that the request needs. */
 #include "proxy/request/route.h"
 
-#include "base/base.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"

@@ -5,11 +5,9 @@
  */
 #include "proxy/request/send.h"
 
-#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/core/features.h"
 #include "proxy/request/send.h"
 #include "proxy/upstream/upstream.h"

@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"

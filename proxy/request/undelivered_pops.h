@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 struct kw_arg;
 struct kw_str;

@@ -19,7 +19,6 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "base/random.h"
 #include "base/resp/command_writer.h"

@@ -7,7 +7,6 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/net/channel.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"

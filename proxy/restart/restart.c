@@ -13,7 +13,6 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/net/channel.h"

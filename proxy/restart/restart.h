@@ -11,8 +11,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
 #include <uv.h>
+
+#include "base/base.h"
 
 struct kw_channel;
 struct kw_restart;

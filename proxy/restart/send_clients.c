@@ -8,7 +8,6 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "base/net/channel.h"
 #include "base/net/descriptors.h"

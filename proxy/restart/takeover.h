@@ -4,8 +4,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
 #include <uv.h>
+
+#include "base/base.h"
 
 struct kw_channel_message;
 struct kw_config;

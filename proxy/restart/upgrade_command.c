@@ -13,7 +13,6 @@
 #include <unistd.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/file.h"
 
 enum { EXIT_USAGE = 2, EXIT_UNSUPPORTED = 3, CONNECT_TIMEOUT_MS = 30 * 1000, BACKLOG = 8 };

@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
+#include "base/base.h"
 
 /*
  * Requests a hot restart of that process, and prints the result. Blocks. Returns the exit code: 3 if the process

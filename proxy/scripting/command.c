@@ -5,7 +5,6 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "lua/registry/scripts.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/value_reader.h"
 #include "cluster/acl/user.h"
 #include "cluster/keyspace/key_name_positions.h"

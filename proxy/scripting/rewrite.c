@@ -3,7 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "base/server_dialect.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"

@@ -7,9 +7,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
 #include <uv.h>
+
+#include "base/base.h"
 
 struct kw_channel;
 struct kw_channel_message;

@@ -7,7 +7,6 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/session/call.h"

@@ -1,10 +1,6 @@
 /* Scatter-gather for commands whose replies must be parsed before they are merged. The shards reply in RESP2. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/str.h"
 #include "cluster/redis_reply.h"
 #include "proxy/request/fan_out.h"

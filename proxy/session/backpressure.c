@@ -5,7 +5,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "base/log.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

@@ -1,9 +1,6 @@
 /* The input state of a client, shared by input.c, which parses commands, and dispatch/run.c, which runs them. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/buffer.h"
 #include "base/resp/request_parser.h"
 #include "proxy/core/pipeline.h"

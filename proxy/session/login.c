@@ -1,11 +1,9 @@
 /* Authenticates sessions by password or certificate, and accounts for their connections and traffic. */
 #include "proxy/session/session.h"
 
-#include <stdbool.h>
 #include <stdio.h>
 #include <sys/socket.h>
 
-#include "base/base.h"
 #include "cluster/acl/check.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

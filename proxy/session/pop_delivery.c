@@ -6,7 +6,6 @@
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 
-#include "base/base.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/blocking_cancel.h"

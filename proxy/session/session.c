@@ -6,14 +6,12 @@
 #include "proxy/session/session.h"
 
 #include <linux/sockios.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/resp/value_reader.h"

@@ -4,12 +4,7 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/buffer.h"
 #include "base/net/proxy_protocol.h"
 #include "base/net/stream.h"

@@ -1,9 +1,6 @@
 /* A client's MULTI state. proxy/multi/ queues and runs the commands. Use only on the worker's thread. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/arg.h"
 #include "base/resp/request_parser.h"
 #include "base/str.h"

@@ -9,7 +9,6 @@
 #include <uv.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/proxy_protocol.h"

@@ -5,10 +5,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
-
 #include "base/config/config.h"
 #include "base/daemon/daemon.h"
 #include "base/resp/request_parser.h"

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

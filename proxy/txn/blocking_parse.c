@@ -3,7 +3,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "cluster/txn/blocking_xread.h"
 #include "proxy/core/worker.h"

@@ -18,7 +18,6 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/random.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"

@@ -5,9 +5,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"

@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"
 #include "cluster/catalog/node_user_permissions.h"

@@ -7,7 +7,6 @@
  * member. The last member may lag instead. The primary then reports the offset without which it is not promoted.
  */
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/redis_reply.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/scheduler_internal.h"

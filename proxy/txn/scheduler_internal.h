@@ -1,8 +1,6 @@
 /* Private state of the transaction scheduler, shared by the files in this directory. */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
 #include <uv.h>
 
 #include "cluster/slot.h"

@@ -1,7 +1,6 @@
 /* Collects the replies to internal requests and calls their handlers. kw_link_send_internal() is in link.c. */
 #include "proxy/upstream/internal.h"
 
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"
 #include "proxy/core/worker.h"

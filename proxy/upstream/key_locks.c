@@ -6,7 +6,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/module_version.h"

@@ -11,7 +11,6 @@
 #include <sys/socket.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/resp/value_reader.h"

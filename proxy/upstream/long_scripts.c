@@ -1,7 +1,6 @@
 /* Times scripts while they run. The first request of a link is the one that the node is running or will run next. */
 #include "proxy/upstream/long_scripts.h"
 
-#include "base/base.h"
 #include "base/log.h"
 #include "base/resp/value_reader.h"
 #include "lua/client_scripts/script.h"

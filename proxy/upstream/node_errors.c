@@ -4,7 +4,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/resp/value_reader.h"
 #include "base/warning.h"
 #include "cluster/nodes/server_module.h"

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/value_reader.h"
 #include "proxy/core/features.h"
 #include "proxy/core/worker.h"

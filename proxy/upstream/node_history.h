@@ -11,9 +11,6 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
-
 #include "cluster/nodes/node_info.h"
 #include "cluster/slot.h"
 

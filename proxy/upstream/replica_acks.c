@@ -4,7 +4,6 @@
 #include <stdio.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"
 #include "base/str.h"

@@ -1,7 +1,6 @@
 /* Tracks which scripts each link has loaded, and estimates when the node may have evicted them. */
 #include "proxy/upstream/script_load.h"
 
-#include "base/base.h"
 #include "base/digest.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/request_parser.h"

@@ -10,10 +10,8 @@
 #include "proxy/upstream/script_load.h"
 
 #include <stdatomic.h>
-#include <stdint.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/hash.h"
 #include "base/random.h"
 #include "lua/scripts/embedded.h"

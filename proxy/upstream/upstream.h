@@ -5,12 +5,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
 #include <sys/queue.h>
 #include <uv.h>
 
-#include "base/base.h"
 #include "base/buffer.h"
 #include "base/metrics/histogram.h"
 #include "base/net/dial.h"

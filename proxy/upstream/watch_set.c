@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command_writer.h"
 #include "cluster/slot.h"
 #include "proxy/core/server.h"

@@ -4,13 +4,9 @@
  */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <string.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/str.h"
 
 static inline uint64_t kw_bytes_get(const void *bytes, unsigned size) {

@@ -5,7 +5,6 @@
  */
 #pragma once
 
-#include <stddef.h>
-#include <stdint.h>
+#include "base/base.h"
 
 uint64_t kw_hash64(const void *bytes, size_t len, uint64_t seed);

@@ -6,8 +6,6 @@
  */
 #pragma once
 
-#include <stddef.h>
-
 #include "raft/pages/table.h"
 
 enum { KW_PAGE_HEADER = 16 }; /* bytes: u32 content length, u32 magic, u64 content checksum */

@@ -10,7 +10,6 @@
  */
 #include <stdio.h>
 
-#include "base/base.h"
 #include "meta/history/state/hooks.h"
 #include "raft/pages/bytes.h"
 

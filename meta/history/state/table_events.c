@@ -3,7 +3,6 @@
  * table, which has password hashes, is never copied. The API keeps secrets out of the two tables of settings.
  */
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/migration/operation_record.h"
 #include "cluster/nodes/node_config.h"

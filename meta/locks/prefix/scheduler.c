@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "meta/locks/prefix/state/emulation.h"
 
 enum {

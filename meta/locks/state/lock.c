@@ -3,7 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/locks/state/internal.h"
 #include "meta/state/varint_fields.h"

@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "meta/locks/state/internal.h"
 #include "meta/state/varint_fields.h"
 #include "raft/pages/bytes.h"

@@ -7,7 +7,6 @@
  */
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/locks/state/internal.h"
 #include "raft/pages/bytes.h"

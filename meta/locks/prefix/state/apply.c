@@ -9,7 +9,6 @@
  */
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/prefix/state/internal.h"

@@ -5,7 +5,6 @@
 #include <limits.h>
 #include <stdio.h>
 
-#include "base/base.h"
 #include "meta/locks/prefix/state/internal.h"
 
 enum { SECOND = 1000, COMMAND_WORK = 2000, ARG_WORK = 100 };

@@ -13,7 +13,6 @@
 #include <sys/mman.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/digest.h"
 #include "base/server_dialect.h"
 #include "meta/locks/prefix/state/internal.h"

@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "meta/locks/prefix/state/internal.h"
 #include "raft/pages/bytes.h"
 

@@ -13,7 +13,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "meta/locks/prefix/state/internal.h"
 #include "raft/pages/bytes.h"
 
