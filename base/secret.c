@@ -1,6 +1,5 @@
 /* Tables of secret directives and command arguments. */
 #include "base/secret.h"
-#include "base/arg.h"
 
 #include <string.h>
 #include <strings.h>

@@ -6,7 +6,6 @@
 #include "proxy/commands/commands.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/wait.h"
-#include "proxy/core/worker.h"
 #include "proxy/dispatch/admission.h"
 #include "proxy/drain/clients.h"
 #include "proxy/families/family.h"

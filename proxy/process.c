@@ -13,7 +13,6 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/bind.h"
@@ -35,7 +34,6 @@
 #include "proxy/clients/command.h"
 #include "proxy/core/server.h"
 #include "proxy/core/stats.h"
-#include "proxy/core/worker.h"
 #include "proxy/drain/drain.h"
 #include "proxy/families/switch.h"
 #include "proxy/keyspace/settings_check.h"

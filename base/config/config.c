@@ -5,7 +5,6 @@
 #include "base/config/config.h"
 
 #include <stdarg.h>
-#include <stdio.h>
 #include <string.h>
 #include <strings.h>
 

@@ -13,7 +13,6 @@
 #include "base/http/server.h"
 #include "base/json.h"
 #include "base/log.h"
-#include "base/metrics/exposition.h"
 #include "base/net/address.h"
 #include "base/net/listening.h"
 #include "base/status/page.h"

@@ -19,7 +19,6 @@
 #include "base/file.h"
 #include "base/random.h"
 #include "cli/backup/load.h"
-#include "cli/backup/rdb.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/numbered_databases.h"

@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "base/resp/command_writer.h"
-#include "cli/backup/rdb.h"
 
 enum {
     LARGE_BYTES = 4 * 1024 * 1024,

@@ -8,7 +8,6 @@
 #include "cli/command/help.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
-#include "cli/connect/tls.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"

@@ -4,7 +4,6 @@
  */
 #include "cli/command/help.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "cli/command/command.h"

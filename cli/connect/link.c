@@ -9,7 +9,6 @@
 
 #include "base/alloc.h"
 #include "base/secret.h"
-#include "cli/connect/credentials.h"
 #include "cli/connect/tls.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/seeds.h"

@@ -5,7 +5,6 @@
 #include "cli/connect/tls.h"
 
 #include <errno.h>
-#include <limits.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>

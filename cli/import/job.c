@@ -2,7 +2,6 @@
  * Runs a job. The sources advance through their phases (phases.c) round-robin, one page at a time,
  * until the job can cut over. A job that stops earlier can be resumed (checkpoint.c).
  */
-#include <stdio.h>
 #include <unistd.h>
 
 #include "base/alloc.h"

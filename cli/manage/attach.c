@@ -9,7 +9,6 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"

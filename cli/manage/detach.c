@@ -5,8 +5,6 @@
  * With --nodes, it restores Redis's own failover directly on the nodes, for when the service is permanently lost.
  */
 #include <stdio.h>
-#include <string.h>
-#include <strings.h>
 
 #include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"

@@ -10,8 +10,6 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/str.h"
-#include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"
 #include "cli/connect/key_names.h"
 #include "cli/connect/link.h"

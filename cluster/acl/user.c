@@ -8,7 +8,6 @@
 #include "base/config/config.h"
 #include "base/random.h"
 #include "cluster/acl/describe.h"
-#include "cluster/acl/quota.h"
 
 static const char sanitize[] = "sanitize-payload", skip_sanitize[] = "skip-sanitize-payload";
 

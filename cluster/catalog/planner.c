@@ -4,10 +4,7 @@
  */
 #include "cluster/catalog/planner.h"
 
-#include <string.h>
-
 #include "base/alloc.h"
-#include "base/arg.h"
 #include "base/error.h"
 #include "base/server_dialect.h"
 #include "cluster/slot.h"

@@ -4,7 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/arg.h"
 #include "cluster/nodes/server_module.h"
 
 enum { LAST_COMMON_FORMAT = 702 }; /* Redis 7.2 wrote the last format that both Redis and Valkey read */

@@ -4,8 +4,6 @@
  */
 #include "cluster/nodes/restart_risk.h"
 
-#include <string.h>
-
 #include "cluster/acl/permission_rules.h"
 #include "cluster/redis_reply.h"
 

@@ -6,7 +6,6 @@
 #include "cluster/txn/coordinator.h"
 
 #include <limits.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"

@@ -10,7 +10,6 @@
 #include "cluster/catalog/command.h"
 #include "cluster/txn/program.h"
 #include "lua/client_scripts/functions.h"
-#include "lua/client_scripts/key_analysis.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/registry/scripts.h"
 #include "lua/scripts/embedded.h"

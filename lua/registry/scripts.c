@@ -5,12 +5,10 @@
 #include "lua/registry/scripts.h"
 
 #include <stdatomic.h>
-#include <string.h>
 #include <sys/queue.h>
 #include <uv.h>
 
 #include "base/alloc.h"
-#include "base/digest.h"
 #include "base/hash.h"
 #include "base/table.h"
 

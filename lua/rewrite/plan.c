@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "cluster/acl/check.h"
-#include "cluster/acl/user.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"

@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/hash.h"
 #include "cluster/failover/operation_record.h"
 #include "meta/api/api_internal.h"
 #include "meta/state/operations.h"

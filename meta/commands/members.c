@@ -1,5 +1,4 @@
 /* KEYWAY META LIST, ADD, REMOVE and TRANSFER: the membership and leadership of the metadata service. */
-#include <string.h>
 
 #include "base/error.h"
 #include "meta/api/call.h"

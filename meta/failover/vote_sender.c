@@ -6,7 +6,6 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "cluster/nodes/control_link.h"
 #include "raft/node.h"
 
 struct kw_reporter {

@@ -15,7 +15,6 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "base/table.h"
-#include "meta/locks/state/lock.h"
 #include "raft/node.h"
 
 enum {

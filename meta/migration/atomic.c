@@ -10,7 +10,6 @@
 #include <hiredis/hiredis.h>
 #include <limits.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"

@@ -10,7 +10,6 @@
 #include "base/log.h"
 #include "base/net/bind.h"
 #include "base/secret.h"
-#include "base/tls/certificates.h"
 #include "cluster/discovery/discovery.h"
 
 enum { SECRET_MIN = 8, PORT_MAX = 65535, QUOTA_MIN = 64 * 1024 };

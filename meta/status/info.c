@@ -1,7 +1,6 @@
 /*
  * INFO in Redis's format: process details, client statistics and Raft counters. Every node serves it from local state.
  */
-#include <string.h>
 #include <sys/utsname.h>
 #include <unistd.h>
 

@@ -2,7 +2,6 @@
 #include "module/lib/text.h"
 
 #include <endian.h>
-#include <string.h>
 
 bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number) {
     size_t digits = 0;

@@ -13,7 +13,6 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/random.h"

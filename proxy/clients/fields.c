@@ -4,8 +4,6 @@
  */
 #include "proxy/clients/fields.h"
 
-#include <string.h>
-
 #include "cluster/catalog/command.h"
 #include "cluster/topology/server_profile.h"
 #include "proxy/core/worker.h"

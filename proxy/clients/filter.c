@@ -11,7 +11,6 @@
 
 #include "base/alloc.h"
 #include "cluster/acl/users.h"
-#include "cluster/topology/topology.h"
 #include "proxy/clients/fields.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/session.h"

@@ -32,7 +32,6 @@
 #include "proxy/pubsub/receivers.h"
 #include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/settings/settings.h"
 #include "proxy/upstream/upstream.h"
 
 enum { SHARD_WAIT_US = 1000 * 1000 };

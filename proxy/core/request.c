@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/arg.h"
 #include "base/error.h"
 #include "base/resp/reply_scanner.h"
 #include "base/resp/request_parser.h"

@@ -12,9 +12,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/arg.h"
 #include "base/clock.h"
-#include "base/net/address.h"
 #include "base/resp/request_parser.h"
 #include "base/secret.h"
 #include "cluster/keyspace/key_name_positions.h"

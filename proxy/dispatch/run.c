@@ -28,8 +28,6 @@
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/send.h"
-#include "proxy/request/watch.h"
-#include "proxy/session/call.h"
 #include "proxy/session/input.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"

@@ -12,7 +12,6 @@
 #include "proxy/drain/clients.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/async.h"
-#include "proxy/session/call.h"
 
 enum {
     /* drain-delay defaults to 0 to keep SIGTERM fast, but a load balancer needs a few health checks to react. */

@@ -18,8 +18,6 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_names.h"
-#include "proxy/session/call.h"
-#include "proxy/settings/settings.h"
 #include "proxy/upstream/upstream.h"
 
 static void start_node_call(struct kw_str *frame, struct kw_worker *worker, const char *script, unsigned database,

@@ -11,7 +11,6 @@
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/leader_client.h"
-#include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/call.h"

@@ -11,7 +11,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/async.h"
 
 enum { EXTRA_ARGS = 3 }; /* ID, its value, and CHECKED */
 

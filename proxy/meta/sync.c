@@ -27,7 +27,6 @@
 #include "meta/locks/prefix/state/emulation.h"
 #include "proxy/core/server.h"
 #include "proxy/meta/cluster_settings.h"
-#include "proxy/meta/families.h"
 #include "proxy/meta/script_flush.h"
 #include "proxy/request/durable.h"
 

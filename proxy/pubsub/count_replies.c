@@ -17,7 +17,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 
 enum { SHORT_NAME_MAX = 256 }; /* bytes of a channel whose query is built on the stack */

@@ -9,17 +9,14 @@
 
 #include "base/alloc.h"
 #include "base/glob.h"
-#include "base/str.h"
 #include "cluster/acl/check.h"
 #include "proxy/core/request.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/keyspace_events.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/complete.h"
 #include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
-#include "proxy/settings/settings.h"
 
 enum { EARLY_MAX = 1024 * 1024 };      /* bytes of messages that wait for the reply to SUBSCRIBE */
 enum { RETIRED_US = 5 * 1000 * 1000 }; /* as long as the event filter can hold a notification */

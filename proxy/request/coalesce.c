@@ -10,8 +10,6 @@
  */
 #include "proxy/request/coalesce.h"
 
-#include <string.h>
-
 #include "base/alloc.h"
 #include "proxy/core/server.h"
 #include "proxy/request/complete.h"

@@ -2,10 +2,8 @@
 #include "proxy/request/route.h"
 
 #include "proxy/core/features.h"
-#include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
-#include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/function_repair.h"
 #include "proxy/settings/settings.h"

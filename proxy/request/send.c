@@ -17,7 +17,6 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/lock_retry.h"

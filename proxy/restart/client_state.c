@@ -8,7 +8,6 @@
 
 #include "base/alloc.h"
 #include "base/log.h"
-#include "base/record.h"
 #include "cluster/slot.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/wait.h"

@@ -14,7 +14,6 @@
 #include "proxy/session/call.h"
 #include "proxy/txn/scheduler.h"
 #include "proxy/upstream/long_scripts.h"
-#include "proxy/upstream/upstream.h"
 
 /* ---- SCRIPT EXISTS: 1 if every shard has the script, or if the proxy has it and can load it on demand. */
 

@@ -11,7 +11,6 @@
 
 #include "base/alloc.h"
 #include "base/resp/value_reader.h"
-#include "cluster/acl/user.h"
 #include "cluster/keyspace/key_name_positions.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/client_scripts/functions.h"

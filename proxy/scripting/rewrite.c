@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/server_dialect.h"
-#include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/key_name_positions.h"
 #include "cluster/keyspace/numbered_databases.h"

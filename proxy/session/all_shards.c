@@ -8,7 +8,6 @@
 
 #include "base/alloc.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/fan_out.h"
 #include "proxy/session/call.h"
 
 struct gather {

@@ -17,7 +17,6 @@
 #include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/features.h"
-#include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -27,7 +27,6 @@
 #include "proxy/request/reply_names.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
-#include "proxy/settings/settings.h"
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/scheduler.h"
 #include "proxy/upstream/key_locks.h"

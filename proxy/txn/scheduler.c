@@ -2,7 +2,6 @@
 #include "proxy/txn/scheduler.h"
 
 #include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"

@@ -14,7 +14,6 @@
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/settings/settings.h"
 #include "proxy/upstream/link.h"
 
 enum {

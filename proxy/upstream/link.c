@@ -21,7 +21,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/script_load.h"
-#include "proxy/upstream/upstream.h"
 
 enum {
     OUT_CHUNK = 64 * 1024,

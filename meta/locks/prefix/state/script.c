@@ -12,7 +12,6 @@
 #include <string.h>
 #include <sys/mman.h>
 
-#include "base/alloc.h"
 #include "base/digest.h"
 #include "base/server_dialect.h"
 #include "meta/locks/prefix/state/internal.h"
