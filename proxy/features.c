@@ -23,6 +23,7 @@
 #include "proxy/scripting/scripting.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/cross_slot.h"
+#include "proxy/txn/pipelining.h"
 
 /* Commands that share a handler. */
 #define kw_cmd_readwrite                     kw_cmd_readonly
@@ -123,6 +124,8 @@ const struct kw_features kw_features = {
     .run_exec_in_steps = kw_multi_exec_in_steps,
     .handlers = handlers,
 
+    .pass_txn = kw_txn_pass,
+    .free_txn = kw_txn_free_queued,
     .route_publish = kw_pubsub_route,
     .may_publish = kw_pubsub_may_publish,
     .publishing = kw_publish_query_counts,

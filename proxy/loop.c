@@ -71,6 +71,11 @@ static void before_poll(uv_prepare_t *handle) {
 
 static void finish_iteration(struct kw_worker *worker);
 
+static inline bool has_work(const struct kw_worker *worker) {
+    return worker->links.dirty || worker->clients.dirty || kw_txn_scheduler_has_work(worker) ||
+           kw_coalesce_has_work(worker);
+}
+
 static void on_retry(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     kw_dispatch_run_passes(worker, KW_RUN_DUE);
@@ -79,12 +84,7 @@ static void on_retry(uv_timer_t *handle) {
         worker->thread->retry_armed = false;
     }
     /* Timers run before the loop polls, so these requests would otherwise wait for the next event. */
-    if (worker->links.dirty || worker->clients.dirty) finish_iteration(worker);
-}
-
-static inline bool has_work(const struct kw_worker *worker) {
-    return worker->links.dirty || worker->clients.dirty || kw_txn_scheduler_has_work(worker) ||
-           kw_coalesce_has_work(worker);
+    if (has_work(worker)) finish_iteration(worker);
 }
 
 static void finish_iteration(struct kw_worker *worker) {

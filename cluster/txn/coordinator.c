@@ -148,6 +148,8 @@ static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->hops.nonce[0] = '\0';
     txn->hops.failures = 0;
     kw_str_clear(&txn->reply_bytes);
+    kw_str_clear(&txn->copies);
+    txn->copies_count = 0;
     memset(txn->replies, 0, txn->program.command_count * sizeof(*txn->replies));
     for (size_t i = 0; i < txn->program.key_count; i++) txn->program.keys[i]->watched = false;
 }
@@ -178,12 +180,20 @@ static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
     txn->attempt.has_token = txn->wants_token && !txn->token_failed;
     txn->attempt.token_len = kw_txn_token_prefix(txn).len;
     txn->attempt.locks_home = txn->options.client_watches;
+    txn->attempt.copies_keys = txn->options.copies_keys && !txn->wants_token && txn->summary.distributed;
     return KW_PHASE_LOCKING;
+}
+
+/* The caller knows that no command has run. One that may have killed a node must not get another try. */
+static bool cancel(struct kw_txn *txn) {
+    if (txn->replied || txn->reply.len || txn->crash.is_possible) return false;
+    return txn->replied = txn->summary.canceled = true;
 }
 
 static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     const char *reason = "";
     enum kw_txn_locking locking = check_locking(txn, &reason);
+    if (txn->options.is_merged && locking != KW_TXN_LOCKING_AVAILABLE) (void)cancel(txn);
     if (txn->watches_consumed) kw_txn_reply_watch_failed(txn, time);
     if (txn->reply.len || txn->replied) {
         advance(txn, KW_PHASE_FINISHED);
@@ -221,6 +231,8 @@ static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     static const char replaced[] =
         "A node failed during this transaction. Nothing was changed. Keyway has not repeated "
         "the transaction, because it may have caused the failure.";
+    bool is_contended = txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED;
+    if (txn->options.is_merged && (!is_contended || txn->wait.holder_is_parked)) (void)cancel(txn);
     if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn, time);
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
@@ -602,11 +614,21 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     txn->home_slot = program->key_count ? program->keys[program->home_key]->slot : options->default_slot;
     txn->tries_reads = !program->writes && (!program->script_writes || options->expects_reads);
     txn->tries_home = options->expects_home && program->needs_hops && !options->client_watches;
+    KW_ASSERT(!options->copies_keys || (program->command_count == 1 && !txn->tries_home && !options->client_watches));
     txn->wants_token = options->takes_token;
     txn->lacks_module = options->lacks_module;
     /* The watches can be checked only once, so an attempt that is late makes EXEC return a null. */
     if (options->client_watches) txn->deadline_ms = WATCHED_DEADLINE_MS;
     return txn;
+}
+
+void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other) {
+    KW_ASSERT(txn->options.is_merged && txn->summary.attempts == 0 && other->summary.attempts == 0);
+    size_t count = txn->program.command_count;
+    kw_txn_program_append(&txn->program, &other->program);
+    kw_txn_grow_replies(txn, count);
+    txn->tries_reads &= other->tries_reads;
+    txn->progress_us = other->progress_us; /* the later arrival must not time out early */
 }
 
 static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_program *program,
@@ -663,6 +685,7 @@ void kw_txn_free(struct kw_txn *txn) {
     kw_str_deinit(&txn->detail);
     kw_str_deinit(&txn->last_error);
     kw_str_deinit(&txn->reply_bytes);
+    kw_str_deinit(&txn->copies);
     kw_str_deinit(&txn->hops.segments);
     kw_str_deinit(&txn->hops.entry_key);
     kw_str_deinit(&txn->reply);
@@ -753,6 +776,14 @@ void kw_txn_abandon(struct kw_txn *txn) {
     txn->abandoned = true;
 }
 
+bool kw_txn_cancel(struct kw_txn *txn) {
+    bool is_rolling_back = txn->attempt.retry_after_release && !txn->attempt.committed;
+    if ((txn->phase > KW_PHASE_LOCKING && !is_rolling_back) || !cancel(txn)) return false;
+    /* A shard that does not respond must not keep the keys of the others locked. */
+    if (txn->phase == KW_PHASE_LOCKING && txn->outstanding > 0 && !txn->unsent) kw_txn_plan_release(txn);
+    return true;
+}
+
 uint64_t kw_txn_wake_us(const struct kw_txn *txn) {
     if (txn->abandoned) return UINT64_MAX;
     uint64_t wake_us = !txn->replied && txn->reply.len ? txn->reply_us : timeout_us(txn);
@@ -772,6 +803,14 @@ bool kw_txn_is_locking(const struct kw_txn *txn) {
 bool kw_txn_withdraw(struct kw_txn *txn) {
     txn->is_outdated = true;
     return txn->phase == KW_PHASE_STARTING && !txn->renewal && !txn->reply.len && !txn->replied;
+}
+
+bool kw_txn_is_committed(const struct kw_txn *txn) {
+    return txn->attempt.committed;
+}
+
+unsigned kw_txn_home_slot(const struct kw_txn *txn) {
+    return txn->home_slot;
 }
 
 bool kw_txn_will_lock(const struct kw_txn *txn) {

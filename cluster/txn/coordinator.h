@@ -9,6 +9,9 @@
  * single-shard transaction consists of BEGIN alone, as does one that is expected to only read on its home shard. One
  * that reads from several shards runs optimistically, under WATCH instead of locks.
  *
+ * The keys on the home shard are not locked if BEGIN finishes with them. That is always so in a batch. A script can
+ * finish in BEGIN too, if LOCK has returned copies of its other keys. Its writes to those then become a batch.
+ *
  * A step that has taken its node down twice is not sent again. Its transaction is parked, and keeps its locks.
  *
  * Not thread-safe.
@@ -39,6 +42,8 @@ struct kw_txn_cluster {
     unsigned (*shard_of)(void *ctx, unsigned slot);
     /* If locks are unavailable, sets `*reason` to a static message that tells the client how to fix that. */
     enum kw_txn_locking (*locking)(void *ctx, const char **reason);
+    /* Optional. Reports that a step has found a key locked or reserved, which may be in this slot. */
+    void (*on_conflict)(void *ctx, unsigned slot);
     void *ctx;
 };
 
@@ -54,6 +59,8 @@ struct kw_txn_options {
     bool takes_token;      /* its scripts are expected to lock undeclared keys */
     bool expects_reads;    /* its scripts are not expected to write, although they may */
     bool expects_home;     /* its script is expected to only read, and only on the home shard */
+    bool copies_keys;      /* its one script runs on copies of the keys that are not on the home shard */
+    bool is_merged;        /* it has several clients' commands, so it cancels itself after any failure but a conflict */
     bool client_watches;   /* the client has watched keys, which are among the program's */
     bool lacks_module;     /* a node is known not to have the Keyway module */
     bool durable;          /* even a single shard's writes must be replicated before the reply */
@@ -95,11 +102,14 @@ struct kw_txn_summary {
     bool used_remote;    /* it needed an undeclared key on another shard */
     unsigned levels;     /* the token_levels that would have covered the keys that it has used */
     bool read_at_home;   /* it finished in its first hop, without writing */
+    bool tried_copies;   /* its first hop ran with copies of keys */
+    bool left_home;      /* its first hop did not finish the program */
     size_t better_home;  /* index of a key that it needed before any on the home shard, or SIZE_MAX */
     bool ran;            /* all commands ran, and all scripts compiled */
     bool invalid_script; /* a script did not compile */
     bool recovered;      /* it finished another coordinator's transaction */
     bool parked;         /* it stopped at a step that has failed too often */
+    bool canceled;       /* see kw_txn_cancel() */
     bool stale_topology; /* a node did not own a slot that was sent to it */
     const char *fault;   /* why it stopped unfinished after its commit point, or NULL */
 };
@@ -109,6 +119,9 @@ struct kw_txn;
 /* Starts a transaction. `program` is moved into it and left empty. */
 struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_options *options,
                           const struct kw_txn_time *time);
+
+/* Appends the program of `other`, which is a later arrival. Both must be merged batches that have not started. */
+void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other);
 
 struct kw_txn_id_fields {
     long long start_ms, deadline_ms; /* of the attempt, on the home node's wall clock */
@@ -156,6 +169,18 @@ void kw_txn_kill(struct kw_txn *txn);
 /* Stops issuing calls and leaves any locks to a recovery. It finishes once the outstanding calls are reported. */
 void kw_txn_abandon(struct kw_txn *txn);
 
+/*
+ * Gives up a transaction without a reply, and releases its locks. Its commands can then run separately. Returns false,
+ * and does nothing, if they may have run or may have taken a node down.
+ */
+bool kw_txn_cancel(struct kw_txn *txn);
+
+/*
+ * Appends the replies of `count` commands of a batch, starting with `first`. Returns false, and appends nothing, unless
+ * they are all final. That can be long before the batch has finished on other shards.
+ */
+bool kw_txn_append_results(const struct kw_txn *txn, size_t first, size_t count, struct kw_str *out);
+
 /* Returns the client's reply once, as soon as it is due. The caller may modify it. Otherwise returns NULL. */
 struct kw_str *kw_txn_take_reply(struct kw_txn *txn, const struct kw_txn_time *time);
 
@@ -176,6 +201,9 @@ bool kw_txn_withdraw(struct kw_txn *txn);
 /* Returns true while it is taking locks, waiting for them, or backing off after a conflict. */
 bool kw_txn_is_locking(const struct kw_txn *txn);
 
+/* Returns true once the commit point has been replicated. */
+bool kw_txn_is_committed(const struct kw_txn *txn);
+
 /* Returns true if the first attempt is going to take locks. */
 bool kw_txn_will_lock(const struct kw_txn *txn);
 
@@ -184,6 +212,8 @@ bool kw_txn_will_lock(const struct kw_txn *txn);
  * empty if it covers all keys. It is borrowed from the transaction.
  */
 struct kw_arg kw_txn_token_prefix(const struct kw_txn *txn);
+
+unsigned kw_txn_home_slot(const struct kw_txn *txn);
 
 /* These are borrowed from the transaction. The ID is that of the current attempt. */
 const char *kw_txn_id(const struct kw_txn *txn);

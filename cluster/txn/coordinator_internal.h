@@ -76,6 +76,7 @@ struct kw_txn_attempt {
     size_t token_len; /* of its token's prefix; SIZE_MAX if that is unknown */
     bool distributed; /* it took locks before BEGIN */
     bool locks_home;  /* also on the home shard */
+    bool copies_keys; /* see struct kw_txn_options */
     bool committed;
     bool retry_after_release;
 };
@@ -148,6 +149,9 @@ struct kw_txn {
     struct kw_txn_reply *replies; /* owned; one per command, from the current attempt */
     struct kw_str reply_bytes;    /* owned */
 
+    struct kw_str copies; /* owned; the bulk strings that its locks have returned for BEGIN */
+    size_t copies_count;
+
     /* Recovery. */
     bool recovering, takes_over;
     uint16_t seen_slot;
@@ -198,6 +202,9 @@ void kw_txn_cover_key(struct kw_txn *txn, struct kw_arg key);
 /* Creates the steps of the current phase in txn->unsent. There may be none. */
 void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time);
 
+/* Creates the steps that release the locks that it is known to hold, in any phase. */
+void kw_txn_plan_release(struct kw_txn *txn);
+
 /* Returns a new step that renews the heartbeat. */
 struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn);
 
@@ -207,6 +214,9 @@ void kw_txn_step_free(struct kw_txn_step *step);
 enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn_step *step,
                                          enum kw_txn_outcome outcome, const struct kw_arg *reply,
                                          const struct kw_txn_time *time);
+
+/* Gives each command that was added to the program an empty entry in txn->replies, which has `count` so far. */
+void kw_txn_grow_replies(struct kw_txn *txn, size_t count);
 
 /* Returns true if a step's reply has the status OK. */
 bool kw_txn_is_success(const struct kw_arg *reply);

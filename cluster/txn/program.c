@@ -163,6 +163,20 @@ void kw_txn_program_add_reply(struct kw_txn_program *program, const struct kw_ar
     end_command(program, command, NULL, 0);
 }
 
+void kw_txn_program_append(struct kw_txn_program *program, const struct kw_txn_program *other) {
+    KW_ASSERT(!program->needs_hops && !other->needs_hops);
+    for (size_t i = 0; i < other->command_count; i++) {
+        struct kw_txn_command *command = begin_command(program, other->commands[i].kind);
+        *command = other->commands[i];
+        command->offset += program->frames.len;
+    }
+    kw_str_append(&program->frames, other->frames.data, other->frames.len);
+    for (size_t i = 0; i < other->key_count; i++)
+        kw_txn_program_add_key(program, &(struct kw_arg){other->keys[i]->name, other->keys[i]->len})->declared = true;
+    program->writes |= other->writes;
+    program->needs_memory |= other->needs_memory;
+}
+
 static bool load_command(struct kw_txn_program *program, struct kw_resp_reader *frames) {
     if (kw_resp_peek(frames) != '*') {
         struct kw_arg reply = kw_resp_take_raw(frames);
@@ -182,6 +196,21 @@ static bool load_command(struct kw_txn_program *program, struct kw_resp_reader *
     return cmd != NULL;
 }
 
+static bool load_commands(struct kw_txn_program *program, struct kw_arg bytes) {
+    struct kw_resp_reader frames = kw_resp_reader_over(bytes.data, bytes.len);
+    bool valid = true;
+    while (valid && kw_resp_peek(&frames)) valid = load_command(program, &frames);
+    return valid;
+}
+
+bool kw_txn_program_add_deferred(struct kw_txn_program *program, struct kw_arg frames) {
+    size_t before = program->command_count;
+    program->needs_hops = false;
+    bool valid = load_commands(program, frames);
+    program->deferred_count = program->command_count - before;
+    return valid && !program->needs_hops;
+}
+
 bool kw_txn_program_load(struct kw_txn_program *program, struct kw_resp_reader *record) {
     struct kw_arg protocol = kw_resp_take_string(record), bytes = kw_resp_take_string(record);
     while (kw_resp_peek(record)) {
@@ -190,9 +219,7 @@ bool kw_txn_program_load(struct kw_txn_program *program, struct kw_resp_reader *
     }
     bool has_hops = kw_starts_with(protocol.data, protocol.len, "hops");
     program->resp = protocol.len && protocol.data[protocol.len - 1] == '3' ? 3 : 2;
-    struct kw_resp_reader frames = kw_resp_reader_over(bytes.data, bytes.len);
-    bool valid = !record->failed;
-    while (valid && kw_resp_peek(&frames)) valid = load_command(program, &frames);
+    bool valid = !record->failed && load_commands(program, bytes);
     program->needs_hops |= has_hops; /* the record decides, even if this proxy classifies a command differently */
     return valid && program->needs_hops == has_hops;
 }

@@ -59,6 +59,7 @@ struct kw_txn_program {
     struct kw_str frames;            /* owned; each command as a RESP array, or its predetermined reply */
     struct kw_txn_command *commands; /* owned */
     size_t command_count;
+    size_t deferred_count;    /* the last commands are the writes that a script has deferred, and have no replies */
     struct kw_txn_key **keys; /* owned; distinct, in order of first use */
     size_t key_count;
     struct kw_table key_index;
@@ -105,6 +106,12 @@ struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, const 
 
 /* Returns NULL if the program does not have the key. */
 struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, const struct kw_arg *name);
+
+/* Appends copies of the commands of `other`. Both programs must be batches. */
+void kw_txn_program_append(struct kw_txn_program *program, const struct kw_txn_program *other);
+
+/* Turns the program into a batch, and appends commands in RESP. Returns false unless they are valid in a batch. */
+bool kw_txn_program_add_deferred(struct kw_txn_program *program, struct kw_arg frames);
 
 /* Fills an empty program from the rest of a reply with a transaction record. Returns false if that is malformed. */
 bool kw_txn_program_load(struct kw_txn_program *program, struct kw_resp_reader *record);

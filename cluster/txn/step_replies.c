@@ -126,9 +126,31 @@ static void record_better_home(struct kw_txn *txn, const struct kw_arg *wanted) 
     }
 }
 
+void kw_txn_grow_replies(struct kw_txn *txn, size_t count) {
+    txn->replies = kw_realloc(txn->replies, (txn->program.command_count + 1) * sizeof(*txn->replies));
+    memset(txn->replies + count, 0, (txn->program.command_count + 1 - count) * sizeof(*txn->replies));
+}
+
+/* The script has finished on copies of its keys. Its writes to them remain, as a batch. */
+static void take_deferred(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    reader->failed |= !txn->attempt.copies_keys || !txn->program.needs_hops;
+    struct kw_arg frames = kw_resp_take_string(reader);
+    if (reader->failed) return;
+    reader->failed = !kw_txn_program_add_deferred(&txn->program, frames);
+    kw_txn_grow_replies(txn, 1);
+    txn->replies[0].ran = true;
+}
+
+static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    for (; kw_resp_peek(reader) == '$'; txn->copies_count++) {
+        struct kw_arg field = kw_resp_take_string(reader);
+        kw_str_resp_bulk(&txn->copies, field.data, field.len);
+    }
+}
+
 /* Reads the fields of reply_with_result() in module/txn/hops.c. */
 static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
-    enum { WROTE = 1, HOLDS_WANTED_KEY = 2 };
+    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4 };
     struct kw_resp_reader *reader = &parts->fields;
     long long flags = kw_resp_take_integer(reader);
     txn->hops.has_written = flags & WROTE;
@@ -149,6 +171,11 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
         txn->hops.segment_count++;
         txn->hops.revisits += txn->hops.acquired;
     }
+    if (txn->phase == KW_PHASE_BEGINNING) {
+        txn->summary.tried_copies = txn->attempt.copies_keys;
+        txn->summary.left_home = txn->hops.cursor < txn->program.command_count;
+    }
+    if (flags & DEFERS) take_deferred(txn, reader);
     txn->hops.at_home = kw_resp_peek(reader) != '$';
     for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
         struct kw_arg key = kw_resp_take_string(reader);
@@ -182,7 +209,10 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
     struct kw_resp_reader *reader = &parts->fields;
     struct kw_arg text;
     switch (txn->phase) {
-    case KW_PHASE_LOCKING: mark_step_slots(txn, step, true); break;
+    case KW_PHASE_LOCKING:
+        mark_step_slots(txn, step, true);
+        take_copies(txn, reader);
+        break;
     case KW_PHASE_READING:
     case KW_PHASE_BEGINNING:
     case KW_PHASE_HOPPING:
@@ -234,8 +264,7 @@ static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
 /* Returns false if the record is not one that this proxy can run. */
 static bool take_record(struct kw_txn *txn, struct kw_resp_reader *reader) {
     if (!kw_txn_program_load(&txn->program, reader)) return false;
-    txn->replies = kw_realloc(txn->replies, (txn->program.command_count + 1) * sizeof(*txn->replies));
-    memset(txn->replies, 0, txn->program.command_count * sizeof(*txn->replies));
+    kw_txn_grow_replies(txn, 0);
     return true;
 }
 
@@ -280,6 +309,9 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
             status = KW_STATUS_CONFLICT; /* its coordinator is alive */
         } else if (txn->takes_over && !take_record(txn, reader)) {
             reader->failed = true;
+        } else if (txn->attempt.copies_keys) {
+            token = kw_resp_take_string(reader);
+            if (kw_starts_with(token.data, token.len, "batch")) take_deferred(txn, reader);
         }
         txn->heartbeat = heartbeat;
     }
@@ -304,6 +336,12 @@ static void take_silence(struct kw_txn *txn, bool was_recorded) {
     txn->hops.failures += was_recorded && txn->program.needs_hops;
 }
 
+static void report_conflict(const struct kw_txn *txn, const struct kw_txn_step *step) {
+    const struct kw_txn_cluster *cluster = &txn->options.cluster;
+    for (size_t i = 0; cluster->on_conflict && i < step->slots.len / sizeof(uint16_t); i++)
+        cluster->on_conflict(cluster->ctx, ((const uint16_t *)step->slots.data)[i]);
+}
+
 enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn_step *step,
                                          enum kw_txn_outcome outcome, const struct kw_arg *reply,
                                          const struct kw_txn_time *time) {
@@ -317,6 +355,7 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
     } else {
         take_loss(txn, step);
     }
+    if (status == KW_STATUS_CONFLICT || status == KW_STATUS_RESERVED) report_conflict(txn, step);
     if (first) first->is_recorded = status == KW_STATUS_RECORDED;
     return status;
 }
@@ -379,24 +418,34 @@ void kw_txn_reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *tim
     if (reply) kw_str_resp_null_array(reply, txn->program.resp);
 }
 
+static bool has_results(const struct kw_txn *txn, size_t first, size_t count) {
+    KW_ASSERT(first + count <= txn->program.command_count);
+    while (count > 0 && txn->replies[first + count - 1].len > 0) count--;
+    return count == 0;
+}
+
+bool kw_txn_append_results(const struct kw_txn *txn, size_t first, size_t count, struct kw_str *out) {
+    if (!(txn->attempt.committed || txn->summary.ran) || !has_results(txn, first, count)) return false;
+    for (const struct kw_txn_reply *result = txn->replies + first; count > 0; count--, result++)
+        kw_str_append(out, txn->reply_bytes.data + result->offset, result->len);
+    return true;
+}
+
 void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
+    size_t count = txn->program.command_count - txn->program.deferred_count;
     txn->summary.read_at_home = txn->hops.count == 1 && !txn->hops.has_written;
-    for (size_t i = 0; i < txn->program.command_count; i++) {
-        const struct kw_txn_reply *result = &txn->replies[i];
-        if (result->len == 0) {
-            kw_txn_reply_lost(txn, time);
-            return;
-        }
-        txn->summary.invalid_script |=
-            kw_starts_with(txn->reply_bytes.data + result->offset, result->len, "-ERR Error compiling");
+    if (!has_results(txn, 0, count)) {
+        kw_txn_reply_lost(txn, time);
+        return;
+    }
+    struct kw_str *reply = open_reply(txn, time);
+    if (reply && txn->program.is_multi) kw_str_resp_array(reply, count);
+    for (const struct kw_txn_reply *result = txn->replies; result < txn->replies + count; result++) {
+        const char *bytes = txn->reply_bytes.data + result->offset;
+        txn->summary.invalid_script |= kw_starts_with(bytes, result->len, "-ERR Error compiling");
+        if (reply) kw_str_append(reply, bytes, result->len);
     }
     txn->summary.ran = !txn->summary.invalid_script;
-    struct kw_str *reply = open_reply(txn, time);
-    if (!reply) return;
-    if (txn->program.is_multi) kw_str_resp_array(reply, txn->program.command_count);
-    for (size_t i = 0; i < txn->program.command_count; i++) {
-        kw_str_append(reply, txn->reply_bytes.data + txn->replies[i].offset, txn->replies[i].len);
-    }
 }
 
 void kw_txn_reply_parked(struct kw_txn *txn, const struct kw_txn_time *time) {

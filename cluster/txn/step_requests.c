@@ -28,6 +28,7 @@ struct header {
     long long since_ms;
     unsigned reserve_ms;
     const struct kw_txn *repeated; /* NULL unless the step has that flag */
+    const struct kw_txn *copying;  /* likewise for `copies` */
     struct kw_arg prefetch_prefix;
 };
 
@@ -192,6 +193,7 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     size_t slot_count = step->slots.len / sizeof(uint16_t);
     set_flag(header, "repeated", header->repeated);
     set_flag(header, "limits_prefetch", header->prefetch_prefix.len > 0);
+    set_flag(header, "copies", header->copying);
     put_text(step, header->step);
     put_text(step, header->id);
     put_bytes(step, header->flags.data, header->flags.len);
@@ -209,6 +211,7 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
         put_number(step, header->repeated->hops.failures);
     }
     if (header->prefetch_prefix.len > 0) put_bytes(step, header->prefetch_prefix.data, header->prefetch_prefix.len);
+    if (header->copying) put_list(step, &header->copying->copies, header->copying->copies_count);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
 }
@@ -449,6 +452,7 @@ static void plan_lock(struct kw_txn *txn) {
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         struct header header = new_header(txn, "lock");
         header.reserve_ms = txn->reserve_ms;
+        header.copying = txn->attempt.copies_keys ? txn : NULL;
         if (txn->attempt.locks_home || step->shard != home) add_shard_keys(txn, step, &header, true);
         set_flag(&header, "needs_memory", header.key_count && txn->program.needs_memory);
         set_flag(&header, "has_token", step == token_step);
@@ -469,6 +473,7 @@ static void plan_begin(struct kw_txn *txn) {
     struct header header = command_header(txn, step, program->needs_hops ? "first" : "begin");
     bool will_lock = txn->attempt.distributed, may_write = kw_txn_program_may_write(program);
     header.reserve_ms = txn->reserve_ms;
+    header.copying = txn->attempt.copies_keys && will_lock ? txn : NULL;
     add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->attempt.locks_home);
     set_flag(&header, "distributed", txn->attempt.distributed);
     set_flag(&header, "tries_home", txn->tries_home);
@@ -585,11 +590,12 @@ static void plan_resolve(struct kw_txn *txn) {
     struct kw_txn_step *step = step_for(txn, txn->home_slot);
     struct header header = new_header(txn, "resolve");
     set_flag(&header, "take_over", txn->takes_over);
+    set_flag(&header, "wants_program", txn->takes_over || txn->attempt.copies_keys);
     put_header(step, &header, txn->program.resp);
     step->call.replicate = step->call.needs_barrier = true;
 }
 
-static void plan_release(struct kw_txn *txn) {
+void kw_txn_plan_release(struct kw_txn *txn) {
     bool home_first = txn->phase == KW_PHASE_RELEASING_HOME;
     if (txn->phase == KW_PHASE_PURGING) {
         step_for(txn, txn->seen_slot);
@@ -632,7 +638,7 @@ void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
     case KW_PHASE_RELEASING_HOME:
     case KW_PHASE_RELEASING:
     case KW_PHASE_PARKING:
-    case KW_PHASE_PURGING: plan_release(txn); break;
+    case KW_PHASE_PURGING: kw_txn_plan_release(txn); break;
     case KW_PHASE_STARTING:
     case KW_PHASE_FINISHED: break;
     }

@@ -11,6 +11,9 @@ enum { PROBATION_RUNS = 8 };
 /* A wrong guess costs one step and a right one saves at least two, so guessing pays off at a hit rate of one third. */
 enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
 
+/* A call that does not finish with copies locks the contended key, and makes the concurrent ones start over. */
+enum { COPY_PENALTY = 4, MAX_COPY_SCORE = 16, COPY_SKIPS = 64 };
+
 static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
 
 struct kw_script_reach *kw_script_profile_reach(struct kw_script_profile *profile, struct kw_arg first_key) {
@@ -39,4 +42,23 @@ bool kw_script_profile_expects_home(const struct kw_script_profile *profile) {
 void kw_script_profile_record_home(struct kw_script_profile *profile, bool read_at_home) {
     if (read_at_home && profile->home_score < MAX_HOME_SCORE) profile->home_score += HOME_REWARD;
     if (!read_at_home && profile->home_score > 0) profile->home_score--;
+}
+
+bool kw_script_profile_tries_copies(struct kw_script_profile *profile) {
+    if (profile->copy_skips == 0) return true;
+    profile->copy_skips--;
+    return false;
+}
+
+bool kw_script_profile_trusts_copies(const struct kw_script_profile *profile) {
+    return profile->copy_score > 0;
+}
+
+void kw_script_profile_record_copies(struct kw_script_profile *profile, bool finished) {
+    if (finished) {
+        profile->copy_score += profile->copy_score < MAX_COPY_SCORE;
+    } else {
+        profile->copy_score = profile->copy_score > COPY_PENALTY ? profile->copy_score - COPY_PENALTY : 0;
+    }
+    profile->copy_skips = profile->copy_score > 0 ? 0 : COPY_SKIPS;
 }

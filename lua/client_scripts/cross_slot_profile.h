@@ -9,7 +9,8 @@
  * separately.
  *
  * If a script declares keys on several shards, the profile also learns which key it uses first, and whether it often
- * finishes after reading on that key's shard.
+ * finishes after reading on that key's shard. If one of them is contended, it learns whether the script can finish on
+ * that key's shard with copies of the others.
  *
  * Not thread-safe.
  */
@@ -31,6 +32,8 @@ struct kw_script_profile {
     struct kw_script_reach untagged, tagged;
     unsigned home_key;   /* the index of the declared key that it is expected to use first */
     unsigned home_score; /* rises with calls that only read on the home shard, and falls with others */
+    unsigned copy_score; /* rises with calls that finish with copies of their keys, and falls with others */
+    unsigned copy_skips; /* the calls to run without copies before the next try */
 };
 
 /* Returns the part of the profile for a call with this first key, which is empty if there is none. */
@@ -50,3 +53,12 @@ bool kw_script_profile_expects_home(const struct kw_script_profile *profile);
 
 /* Records whether a completed call with keys on several shards only read on its home shard. */
 void kw_script_profile_record_home(struct kw_script_profile *profile, bool read_at_home);
+
+/* Returns true if the next call with a contended key should try to finish with copies of its other keys. */
+bool kw_script_profile_tries_copies(struct kw_script_profile *profile);
+
+/* Returns true if such a call is likely enough to finish that calls need not take turns on the contended key. */
+bool kw_script_profile_trusts_copies(const struct kw_script_profile *profile);
+
+/* Records whether such a call has finished on its home shard. */
+void kw_script_profile_record_copies(struct kw_script_profile *profile, bool finished);

@@ -168,19 +168,25 @@ static kw_text common_prefix(const kw_hop *h) {
     return prefix;
 }
 
+/* A script that has finished with copies of its other keys needs no further hop, and no lock on this shard. */
+static bool ends_as_batch(const kw_hop *h) {
+    return h->step->flags.copies && !h->is_suspended && (h->has_written || h->deferred.length > 0);
+}
+
 /* take_hop_result() in cluster/txn/step_replies.c reads these fields. `locked` and `released` are slot numbers. */
 static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
     kw_buffer *reply = &h->step->reply;
     kw_list wanted = kw_buffer_list(&h->wanted);
     bool has_prefix = h->step->flags.has_undeclared && h->used;
-    kw_buffer_header(reply, ':',
-                     (h->has_written ? KW_RESULT_WROTE : 0) | (h->holds_wanted ? KW_RESULT_HOLDS_WANTED_KEY : 0));
+    int flags = (h->has_written ? KW_RESULT_WROTE : 0) | (h->holds_wanted ? KW_RESULT_HOLDS_WANTED_KEY : 0);
+    kw_buffer_header(reply, ':', flags | (ends_as_batch(h) ? KW_RESULT_DEFERS : 0));
     kw_buffer_header(reply, '*', (long long)h->finished);
     kw_buffer_text(reply, kw_buffer_contents(&h->replies));
     kw_buffer_bulk(reply, locked);
     kw_buffer_bulk(reply, released);
     kw_buffer_strings(reply, has_prefix ? LIST(common_prefix(h)) : (kw_list){0});
     kw_buffer_bulk(reply, h->is_suspended ? kw_buffer_contents(&h->journal.log) : TEXT(""));
+    if (ends_as_batch(h)) kw_buffer_bulk(reply, kw_buffer_contents(&h->deferred));
     for (size_t i = 0; i < wanted.count; i++) kw_buffer_bulk(reply, wanted.items[i]);
 }
 
@@ -474,10 +480,15 @@ static bool restarts(kw_hop *h) {
 static void finish_first(kw_hop *h) {
     if (h->is_suspended) check_room_for_journal(h);
     if (h->is_refused) return;
-    if (!h->is_suspended && !(h->step->flags.distributed && h->has_written))
+    if (ends_as_batch(h)) {
+        if (!kw_step_check_memory(h->step, h->entry_slot)) return;
+        kw_step_commit_batch(h->step, kw_buffer_contents(&h->deferred));
         reply_with_result(h, TEXT(""), TEXT(""));
-    else if (!restarts(h) && kw_step_check_memory(h->step, h->entry_slot) && !pauses_to_store(h, true))
+    } else if (!h->is_suspended && !(h->step->flags.distributed && h->has_written)) {
+        reply_with_result(h, TEXT(""), TEXT(""));
+    } else if (!restarts(h) && kw_step_check_memory(h->step, h->entry_slot) && !pauses_to_store(h, true)) {
         commit(h);
+    }
 }
 
 static bool open_first(kw_hop *h) {
@@ -601,7 +612,8 @@ bool kw_hop_start(kw_step *s, kw_text name) {
                   .entry_slot = s->home_slot,
                   .last_used = &h->used,
                   .replies.arena = &s->arena,
-                  .wanted.arena = &s->arena};
+                  .wanted.arena = &s->arena,
+                  .deferred.arena = &s->arena};
     h->max_bytes = kw_step_take(s);
     h->database_prefixes = kw_step_take(s);
     h->kinds = kw_step_take(s);
@@ -611,6 +623,8 @@ bool kw_hop_start(kw_step *s, kw_text name) {
     kw_text nonce = kw_step_take(s), deadlocked_key = kw_step_take(s);
     h->segments = kw_step_take_list(s);
     if (!kw_step_check_request(s, h->frames.count == h->kinds.length && h->sources.count % 2 == 0)) return false;
+    bool may_copy = kw_text_is(name, "first") && kw_text_is(h->kinds, "s") && s->flags.distributed;
+    if (s->flags.copies && !kw_step_check_request(s, may_copy && kw_copies_open(h))) return false;
     bool may_run = false;
     if (kw_text_is(name, "forwarded")) {
         h->finish = finish_forwarded;

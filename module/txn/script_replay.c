@@ -195,6 +195,7 @@ bool kw_call_start(kw_hop *h, const kw_call *call, kw_text *reply) {
         *reply = replay(h, call, entry);
         return false;
     }
+    if (h->copies.count && kw_copy_intercept(h, call, reply)) return false;
     for (size_t i = 0; i < call->keys.count; i++) {
         kw_text name = call->keys.items[i];
         if (kw_hop_use(h, name, call->writes)) continue;

@@ -67,6 +67,7 @@ static void parse_header(kw_step *s) {
         s->known_failures = (long long)to_number(s, kw_step_take(s), INT32_MAX);
     }
     if (s->flags.limits_prefetch) s->prefetch_prefix = kw_step_take(s);
+    if (s->flags.copies) s->copies = kw_step_take_list(s);
 }
 
 void kw_step_status(kw_step *s, const char *status) {
@@ -235,8 +236,10 @@ static void release_locks(kw_step *s, int slot) {
         if (!kw_text_equals(held.owner, s->id)) continue;
         kw_buffer_push(&released, key);
         kw_buffer_push(&released, (kw_text){0});
-        if (kw_text_skip(&held.detail, "@") && kw_text_to_number(held.detail, INT64_MAX, &expiry_ms))
-            kw_step_require(s, s->server->set_expiry(key, (long long)expiry_ms));
+        if (kw_text_skip(&held.detail, "@") && kw_text_to_number(held.detail, INT64_MAX, &expiry_ms)) {
+            long long at_ms = (long long)expiry_ms, soon_ms = s->keeps_alive ? s->server->now_ms() + 1 : 0;
+            kw_step_require(s, s->server->set_expiry(key, at_ms > soon_ms ? at_ms : soon_ms));
+        }
         if (is_token(&key)) s->server->reserve(token_reservation(key), s->since_ms, s->reserve_ms);
     }
     if (released.length) kw_step_set_fields(s, kw_lock_hash(s, slot), kw_buffer_list(&released));
@@ -255,7 +258,12 @@ static void step_lock(kw_step *s) {
     if (!kw_step_check(s, !obstacle, obstacle) || !kw_step_check_keys(s) ||
         !kw_step_check_memory(s, kw_text_slot(s->keys.items[0])))
         return;
-    for (size_t i = 0; i < s->keys.count; i++) kw_lock_take(s, s->keys.items[i], TEXT(""));
+    for (size_t i = 0; i < s->keys.count; i++) {
+        if (s->flags.copies)
+            kw_copy_lock_key(s, s->keys.items[i]);
+        else
+            kw_lock_take(s, s->keys.items[i], TEXT(""));
+    }
 }
 
 static void step_release(kw_step *s) {
@@ -392,7 +400,7 @@ static void step_resolve(kw_step *s) {
     if (s->flags.take_over) leave_tombstone(s, s->home_slot, TEXT("GONE"));
     kw_step_status(s, "COMMITTED");
     kw_buffer_header(&s->reply, ':', heartbeat(s));
-    if (s->flags.take_over) reply_with_program(s);
+    if (s->flags.wants_program) reply_with_program(s);
 }
 
 /* Samples the locks of the request's slots, and returns the ID and a slot of each holder that is not parked. */
@@ -489,11 +497,14 @@ static void step_read(kw_step *s) {
         run_commands(s, commands, false, NULL);
 }
 
-/*
- * Runs the home shard's commands if none of their keys is locked. If other shards hold locks, this is the commit point,
- * and the record keeps their commands. The lock on the record lets the sweeper find it, and keeps a key-by-key
- * migration away from the slot.
- */
+/* The lock on the record lets the sweeper find it, and keeps a key-by-key migration away from the slot. */
+void kw_step_commit_batch(kw_step *s, kw_text frames) {
+    kw_text record = record_name(s), protocol = s->resp == 3 ? TEXT("batch3") : TEXT("batch2");
+    kw_step_set_fields(s, record, LIST(TEXT("protocol"), protocol, TEXT("program"), frames));
+    kw_lock_set(s, record, TEXT(""));
+}
+
+/* Runs the home shard's commands if none of their keys is locked, and commits if other shards hold locks. */
 static void step_begin(kw_step *s) {
     kw_list commands = take_commands(s);
     kw_text others = kw_step_take(s);
@@ -505,11 +516,7 @@ static void step_begin(kw_step *s) {
         (distributed && !kw_step_check_deadline(s, s->home_slot)) || !kw_step_check_memory(s, s->home_slot) ||
         !kw_step_check_uncommitted(s))
         return;
-    if (distributed) {
-        kw_text record = record_name(s), protocol = s->resp == 3 ? TEXT("batch3") : TEXT("batch2");
-        kw_step_set_fields(s, record, LIST(TEXT("protocol"), protocol, TEXT("program"), others));
-        kw_lock_set(s, record, TEXT(""));
-    }
+    if (distributed) kw_step_commit_batch(s, others);
     run_commands(s, commands, s->flags.writes, NULL);
 }
 
@@ -532,6 +539,7 @@ static void step_apply(kw_step *s) {
             lowest = slot;
     }
     if (lowest < KW_SLOTS && !kw_step_check_attempt(s, lowest)) return;
+    s->keeps_alive = true;
     for (size_t i = 0; i < s->keys.count; i++) kw_step_release_slot(s, kw_text_slot(s->keys.items[i]));
     run_commands(s, commands, true, &finished);
 }

@@ -1,7 +1,7 @@
 /*
  * The state of a step, shared by steps.c (requests, locks, batches and recovery), hops.c (programs), script_replay.c
- * (their calls), loop_prefetch.c (prefetching), cross_slot_commands.h (commands that span slots) and crash_parking.c
- * (repeated steps).
+ * (their calls), loop_prefetch.c (prefetching), key_copies.c, cross_slot_commands.h (commands that span slots) and
+ * crash_parking.c (repeated steps).
  *
  * A transaction keeps its state in these keys, where TAG is a hash tag of the slot:
  *
@@ -52,15 +52,17 @@
     X(takes_lock)       /* the hop may lock its first key itself */                                                    \
     X(leaves_tombstone) /* no delayed hop may do that anymore */                                                       \
     X(take_over)        /* the caller is going to finish the transaction */                                            \
+    X(wants_program)    /* it needs the program in the record */                                                       \
     X(repeated)         /* the step may have been sent before; the header then has two more arguments */               \
-    X(limits_prefetch)  /* the header ends with the prefix of the undeclared keys that a loop may prefetch */          \
+    X(limits_prefetch)  /* the header has the prefix of the undeclared keys that a loop may prefetch */                \
+    X(copies)           /* locks return copies of small keys, and the header ends with those for the first hop */      \
     X(recorded)         /* the in-sync replicas have the record of this attempt */                                     \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
 
 #define KW_STEP_FLAG_FIELD(name) bool name;
 
 enum { KW_PROBED_SLOTS = 64, KW_SHA1_LENGTH = 40 };
-enum { KW_RESULT_WROTE = 1, KW_RESULT_HOLDS_WANTED_KEY = 2 }; /* the flags of a hop's result */
+enum { KW_RESULT_WROTE = 1, KW_RESULT_HOLDS_WANTED_KEY = 2, KW_RESULT_DEFERS = 4 }; /* the flags of a hop's result */
 
 typedef struct kw_hop kw_hop;
 
@@ -83,12 +85,14 @@ struct kw_step {
     kw_text ticket;           /* if it is repeated: identifies the coordinator's attempt */
     long long known_failures; /* likewise: stands in for the node's count, if the node has lost its data */
     kw_text prefetch_prefix;  /* empty unless the user's keys are restricted */
+    kw_list copies;           /* three items for each key: see key_copies.c */
     kw_text rest;             /* the unread arguments */
     bool is_malformed;
 
     kw_buffer reply;             /* a status and its fields, as a sequence of replies */
     kw_text error;               /* replaces the reply. Once it is set, the step changes nothing more. */
     int probed[KW_PROBED_SLOTS]; /* a cache: one more than a slot, negated if it is not local */
+    bool keeps_alive;            /* the keys that it releases must not expire before it ends */
     kw_hop *hop;                 /* NULL for other steps */
 };
 
@@ -129,6 +133,8 @@ kw_lock kw_lock_find(kw_step *s, kw_text key);
 void kw_lock_set(kw_step *s, kw_text key, kw_text detail);
 /* Like kw_lock_set(), for a client's key that the transaction does not hold yet. */
 void kw_lock_take(kw_step *s, kw_text key, kw_text detail);
+/* Stores the record of a batch, whose commands on other shards are `frames`. This is the commit point. */
+void kw_step_commit_batch(kw_step *s, kw_text frames);
 /* Releases the transaction's locks in the slot, and deletes its record there. */
 void kw_step_release_slot(kw_step *s, int slot);
 /* Returns true if the keys with the prefix `wide` include those with the prefix `narrow`. Prefixes end at a colon. */
@@ -236,6 +242,10 @@ struct kw_hop {
     kw_buffer wanted; /* the names of the keys that it could not use; the next hop starts at the first one */
     bool holds_wanted;
 
+    kw_table copies;    /* see key_copies.c */
+    size_t copy_calls;  /* the script's calls that have run on them */
+    kw_buffer deferred; /* the frames of those that wrote */
+
     kw_journal journal;
     int resp;          /* of the current script's calls */
     bool is_read_only; /* the current script is */
@@ -303,6 +313,15 @@ struct kw_loop *kw_loop_new(kw_arena *arena);
 bool kw_loop_intercept(kw_hop *h, const kw_call *call, kw_text *reply);
 /* Prefetches for the loop that has just been suspended at this key, if any. */
 void kw_loop_prefetch(kw_hop *h, kw_text key);
+
+/* ---- key_copies.c */
+
+/* Locks a key for a step with the flag `copies`, and adds a copy to the reply if the key is small. */
+void kw_copy_lock_key(kw_step *s, kw_text key);
+/* Indexes the request's copies. Returns false if they are malformed. */
+bool kw_copies_open(kw_hop *h);
+/* Returns true, and sets `*reply`, if it has run the current call on a copy. */
+bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply);
 
 /* ---- cross_slot_commands.c */
 

@@ -38,6 +38,7 @@ static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snap
         {"keyway_upstream_links", KW_GAUGE, stats->links, "Backend connections from the workers to Redis nodes."},
         {"keyway_cross_slot_transactions_total", KW_COUNTER, stats->txns, "Commands, scripts and MULTI blocks that ran as cross-slot transactions."},
         {"keyway_cross_slot_multi_shard_total", KW_COUNTER, stats->txns_distributed, "Cross-slot transactions that involved more than one shard."},
+        {"keyway_cross_slot_merged_total", KW_COUNTER, stats->txns_merged, "Cross-slot transactions that shared their commit with others."},
         {"keyway_cross_slot_errors_total", KW_COUNTER, stats->txn_errors, "Cross-slot transactions that returned an error."},
         {"keyway_cross_slot_retries_total", KW_COUNTER, stats->txn_retries, "Repeated attempts of cross-slot transactions, for example after a lock conflict."},
         {"keyway_cross_slot_recoveries_total", KW_COUNTER, stats->txn_recoveries, "Cross-slot transactions that this proxy finished for a coordinator that had stopped."},

@@ -280,6 +280,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         {"cross_slot_errors", stats->txn_errors},
         {"cross_slot_retries", stats->txn_retries},
         {"cross_slot_recoveries", stats->txn_recoveries},
+        {"cross_slot_merged", stats->txns_merged},
         {"coalesced_reads", stats->coalesced},
         {"requests_orphaned", info->orphans},
     };

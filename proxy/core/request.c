@@ -14,6 +14,7 @@
 #include "base/str.h"
 #include "lua/client_scripts/script.h"
 #include "meta/client/meta_client.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -79,7 +80,7 @@ void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
 static KW_NOINLINE void free_extras(struct kw_worker *worker, struct kw_request *req) {
     if (req->fence && req->fence_query && worker->leader) kw_leader_cancel(worker->leader, req->fence_query);
     kw_script_release(req->script);
-    if (req->place) kw_pipeline_client.free_place(req);
+    if (req->place) (req->is_txn ? kw_features.free_txn : kw_pipeline_client.free_place)(req);
     kw_outq_clear(&req->frame.rest, worker->pool);
     if (req->group) kw_group_free(worker, req->group);
 }

@@ -24,6 +24,7 @@ struct kw_link;
 struct kw_meta_call;
 struct kw_node;
 struct kw_pipeline;
+struct kw_queued_txn;
 struct kw_reply_handler;
 struct kw_worker;
 
@@ -135,8 +136,12 @@ struct kw_request {
     struct kw_link *link;         /* borrowed; where it is in flight, or REPLICATING */
     struct kw_node *target;       /* borrowed; the node chosen by a redirect or broadcast, or NULL */
     const struct kw_command *cmd;
-    struct kw_blocked_place *place; /* owned; set after a lock conflict while blocking; see request/blocking_order.h */
-    struct kw_script *script;       /* a reference, or NULL; the client's script or function, for its statistics */
+    union {
+        struct kw_blocked_place
+            *place;                /* owned; set after a lock conflict while blocking; see request/blocking_order.h */
+        struct kw_queued_txn *txn; /* owned; instead, with `is_txn` */
+    };
+    struct kw_script *script; /* a reference, or NULL; the client's script or function, for its statistics */
     struct kw_frame frame;
     struct kw_outq reply;
     uint64_t start_us; /* when it was parsed */
@@ -171,6 +176,7 @@ struct kw_request {
     bool wrapped_script : 1;    /* it calls a script inside the hop script: see txn/cross_slot.h */
     bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_load.h */
     bool has_call : 1;          /* `frame` only holds the client's arguments for SLOWLOG */
+    bool is_txn : 1;            /* a cross-slot transaction, which stays parked until it has finished */
     char reply_type;            /* first byte of the reply */
     uint8_t ns;                 /* namespace of the frame's keys; see cluster/keyspace/numbered_databases.h */
     uint8_t guard;              /* enum kw_guard */

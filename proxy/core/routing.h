@@ -46,15 +46,23 @@ struct kw_dispatch_state {
     uint64_t last_ticket;
 };
 
-/* Which later requests of a slot may be sent in a dispatch pass: all, reads only, or none. */
-enum { KW_PASS_FREE, KW_PASS_READS, KW_PASS_BLOCKED };
+/* Which later requests of a slot may be sent in a dispatch pass. */
+enum kw_pass_rule {
+    KW_PASS_FREE,
+    KW_PASS_READS,
+    KW_PASS_MERGED, /* only transactions that join the batch that this pass is starting */
+    KW_PASS_BLOCKED,
+};
 
 /* Scratch space for one pass over a pipeline (request/order.c). A slot's row is valid if its stamp is `generation`. */
 struct kw_order_pass {
     uint32_t generation;
     uint32_t stamp[KW_SLOT_COUNT];
     struct kw_link *link[KW_SLOT_COUNT];
-    uint8_t blocked[KW_SLOT_COUNT];
+    uint8_t blocked[KW_SLOT_COUNT]; /* enum kw_pass_rule */
+    bool txn;                       /* an earlier request of the pass is a cross-slot transaction */
+    bool any_key;                   /* an earlier one may use keys that it has not declared */
+    unsigned reading_txns;          /* the earlier transactions that are reading, each on connections of its own */
     bool write;                     /* an earlier request of the pass is a write */
     bool barrier;                   /* no later request may be sent */
     const struct kw_request *group; /* parent of the most recent parts that concern all slots */

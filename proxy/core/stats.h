@@ -61,6 +61,7 @@ struct kw_stats {
     uint64_t bytes_in, bytes_out;
     uint64_t txns;                    /* cross-slot transactions that have replied */
     uint64_t txns_distributed;        /* those that involved several shards */
+    uint64_t txns_merged;             /* those that shared their commit with others */
     uint64_t txn_errors, txn_retries; /* their error replies, and their attempts after the first */
     uint64_t txn_recoveries;          /* transactions finished for a coordinator that had stopped */
     uint64_t clients, blocked, tracking, subscribed, watching, inflight, parked; /* set only in a sum */

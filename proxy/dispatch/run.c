@@ -258,8 +258,8 @@ static void update_script_cache(struct kw_session *session, const struct kw_comm
  */
 static bool must_wait(struct kw_session *session, const struct kw_command *cmd, enum kw_plan_kind kind) {
     if (!session->pipeline.queue_head) return false;
-    bool spread = cmd->traits & KW_TRAIT_EXEC && kw_transaction_is_cross_slot(session);
-    if (kind == KW_PLAN_SHARDS ? kw_client_user_allows(cmd) : cmd->serving->when == KW_WHEN_IMMEDIATE && !spread)
+    bool is_alone = cmd->traits & KW_TRAIT_EXEC && kw_transaction_runs_alone(session);
+    if (kind == KW_PLAN_SHARDS ? kw_client_user_allows(cmd) : cmd->serving->when == KW_WHEN_IMMEDIATE && !is_alone)
         return false;
     session->pipeline.wait_idle = true;
     return true;

@@ -7,6 +7,8 @@
 #include "base/error.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/nodes/server_module.h"
+#include "proxy/core/contention.h"
+#include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
@@ -143,6 +145,7 @@ static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uin
     link->node->rejection_rtt_us = now_us - req->sent_us;
     /* A follower waits for the request before it anyway, and its own keys may not be locked at all. */
     if (req->follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
+    if (req->slot >= 0 && !req->lock_waits) kw_contention_add((unsigned)req->slot, kw_worker_now_s(link->worker));
     if (req->lock_waits < UINT8_MAX) req->lock_waits++;
     return req->lock_waits == 1 ? 0 : kw_key_locks_backoff_us(req->lock_waits);
 }

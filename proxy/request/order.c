@@ -23,7 +23,8 @@ void kw_order_begin(struct kw_worker *worker) {
     worker->pass.barrier = false;
     worker->pass.seen = NULL;
     worker->pass.group = NULL;
-    worker->pass.write = false;
+    worker->pass.write = worker->pass.txn = worker->pass.any_key = false;
+    worker->pass.reading_txns = 0;
 }
 
 /* The parts of a broadcast are adjacent, so anything before the first precedes them all. */
@@ -51,6 +52,7 @@ static void note_seen(struct kw_worker *worker, const struct kw_request *req) {
     if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) worker->pass.barrier = true;
     worker->pass.seen = req;
     worker->pass.write |= kw_request_is_write(req);
+    worker->pass.any_key |= req->wrapped_script;
 }
 
 void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *req) {
@@ -91,13 +93,33 @@ bool kw_order_may_send(struct kw_worker *worker, const struct kw_request *req, s
     if (req->flags & KW_REQF_EXCLUSIVE) return !worker->pass.seen;
     /* Subscribers may immediately read what was written before the message. */
     if (kw_request_is_message(req) && worker->pass.write) return false;
+    /* A script can publish too, or use a key in any slot. */
+    if (worker->pass.txn && (req->slot < 0 || req->flags & (KW_REQF_PUBLISH | KW_REQF_RUNS_SCRIPTS))) return false;
     if (req->slot < 0) return true;
     if (req->later_inflight) return false;
     if (!stamped(worker, req->slot)) return true;
-    if (worker->pass.blocked[req->slot] == KW_PASS_BLOCKED) return false;
+    if (worker->pass.blocked[req->slot] >= KW_PASS_MERGED) return false;
     if (worker->pass.blocked[req->slot] == KW_PASS_READS && !(req->flags & KW_REQF_READONLY)) return false;
     *prefer = worker->pass.link[req->slot];
     return true;
+}
+
+bool kw_order_may_start(const struct kw_worker *worker, const uint16_t *slots, size_t count, bool is_merged) {
+    if (worker->pass.barrier || worker->pass.any_key) return false;
+    for (size_t i = 0; i < count; i++) {
+        if (stamped(worker, slots[i]) && !(is_merged && worker->pass.blocked[slots[i]] == KW_PASS_MERGED)) return false;
+    }
+    return true;
+}
+
+void kw_order_note_txn(struct kw_worker *worker, const struct kw_request *req, const uint16_t *slots, size_t count,
+                       bool is_merged) {
+    note_seen(worker, req);
+    worker->pass.txn = true;
+    for (size_t i = 0; i < count; i++) {
+        worker->pass.stamp[slots[i]] = worker->pass.generation;
+        worker->pass.blocked[slots[i]] = is_merged ? KW_PASS_MERGED : KW_PASS_BLOCKED;
+    }
 }
 
 /* Returns true if the requests share a key, or if that cannot be determined. */

@@ -13,6 +13,7 @@
 #include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -451,8 +452,14 @@ static void pass(struct kw_pipeline *pipeline) {
             kw_dispatch_withdraw(req);
             continue;
         }
+        if (req->is_txn) {
+            kw_features.pass_txn(req);
+            continue;
+        }
         struct kw_link *prefer = NULL;
         bool ready = kw_order_may_send(worker, req, &prefer);
+        /* A long pipeline of transactions can take any time, and each of them has its own timeout. */
+        if (!ready && worker->pass.txn && !req->sent_us) req->start_us = now_us;
         /* Slow start: resending the whole pipeline after every rejection would take quadratic time. */
         if (prefer && req->rejected && retries >= pipeline->retry_window) ready = false;
         if (ready && req->retry_us > now_us) {
@@ -492,7 +499,7 @@ void kw_dispatch_expire(struct kw_worker *worker) {
         struct kw_request *next;
         for (struct kw_request *req = worker->dispatch.waiting[at - 1]->active_head; req; req = next) {
             next = req->active_next;
-            if (req->state != KW_REQ_PARKED || req->flags & KW_REQF_ASYNC) continue;
+            if (req->state != KW_REQ_PARKED || req->flags & KW_REQF_ASYNC || req->is_txn) continue;
             bool late = now_us - req->start_us >= timeout_us;
             /* It must block on this node, which no longer serves any slots and has no successor. */
             bool gone = req->target && !req->asking && req->flags & KW_REQF_UNBOUNDED && !req->target->serves_slots &&

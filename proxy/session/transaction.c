@@ -31,6 +31,11 @@ bool kw_transaction_is_cross_slot(const struct kw_session *session) {
            (txn->may_leave_slot && !txn->cross_slot_error.len && !kw_transaction_is_fenced(session));
 }
 
+bool kw_transaction_runs_alone(const struct kw_session *session) {
+    return kw_transaction_is_cross_slot(session) &&
+           (session->transaction->non_atomic || kw_watch_is_open(&session->pipeline));
+}
+
 bool kw_transaction_spans_databases(const struct kw_session *session) {
     return session->transaction && session->transaction->spans_databases;
 }

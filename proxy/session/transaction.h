@@ -46,8 +46,10 @@ struct kw_transaction {
 /* Records that a command failed to queue, so that EXEC fails with EXECABORT. */
 void kw_transaction_mark_dirty(struct kw_session *session);
 void kw_transaction_discard(struct kw_session *session);
-/* Returns true if the transaction needs cross-slot execution. EXEC then waits for earlier requests. */
+/* Returns true if the transaction needs cross-slot execution. */
 bool kw_transaction_is_cross_slot(const struct kw_session *session);
+/* Returns true if it also follows WATCH or runs in steps. EXEC then waits for all earlier requests. */
+bool kw_transaction_runs_alone(const struct kw_session *session);
 /*
  * Returns true if the transaction has a SELECT, a MOVE or a COPY to another database. After a queued SELECT, the
  * session is in the selected database, so that later commands are mapped for it. Discarding the transaction undoes

@@ -24,10 +24,12 @@
 #include "proxy/dispatch/run.h"
 #include "proxy/request/active.h"
 #include "proxy/request/async.h"
+#include "proxy/request/complete.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
 #include "proxy/txn/blocking_wait.h"
+#include "proxy/txn/pipelining.h"
 #include "proxy/txn/scheduler.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
@@ -156,6 +158,8 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     bool may_leave_slots = flags & KW_SCRIPT_UNDECLARED_KEYS;
     job->expects_reads = (job->expects_reads || program->source_count == 0) && !(flags & KW_SCRIPT_NAMES_WRITE);
     program->has_undeclared |= may_leave_slots;
+    job->is_node_wide |= (flags & KW_SCRIPT_NODE_WIDE) != 0;
+    job->may_publish |= (flags & (KW_SCRIPT_NAMES_PUBLISH | KW_SCRIPT_NAMES_SPUBLISH | KW_SCRIPT_COMPUTED_CALLS)) != 0;
     job->client->sets_seed |= (flags & KW_SCRIPT_RANDOMSEED) != 0;
     program->needs_memory |= needs_memory(script, read_only);
     if (program->source_count == 0) {
@@ -236,7 +240,6 @@ static void submit_to_scheduler(struct kw_request *req, struct kw_txn_job *job) 
     req->pipeline->held_bytes -= req->reply.bytes;
     kw_outq_clear(&req->reply, worker->pool);
     req->flags |= KW_REQF_LOCAL;
-    kw_request_begin_async(worker, req);
     kw_dispatch_park(req, 0);
     kw_txn_scheduler_start(worker, job);
 }
@@ -283,6 +286,7 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
         add_script(worker, job, script, is_read_only_call(cmd, script), argv + 2, argc - 2);
     } else {
         kw_txn_program_add_command(&job->program, cmd, argv, argc);
+        job->may_publish |= cmd->serving->how == KW_SERVE_PUBLISH;
         if (kw_command_has_sort_patterns(cmd, argv, argc)) {
             job->takes_token = true;
             job->token_levels = UINT_MAX;
@@ -292,10 +296,13 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
 }
 
 static struct kw_request *new_request(struct kw_session *session, const struct kw_command *cmd, uint8_t replicas) {
-    struct kw_request *req = kw_request_new_async(&session->pipeline, cmd);
+    struct kw_request *req = kw_request_new(session->worker);
+    req->cmd = cmd;
+    req->flags |= KW_REQF_LOCAL;
+    req->start_us = kw_worker_now_us(session->worker);
     req->replicas = replicas;
+    kw_request_enqueue(&session->pipeline, req);
     if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
-    session->pipeline.wait_idle = true;
     return req;
 }
 
@@ -320,7 +327,7 @@ static void begin_command(const struct kw_call *call) {
         job.client->sent_us = job.client->start_us;
         job.client->slot = (int16_t)job.program.commands[0].slot;
     }
-    kw_txn_scheduler_start(session->worker, &job);
+    kw_txn_enqueue(&job);
 }
 
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
@@ -333,7 +340,7 @@ void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command 
     save_command(session->worker, job.client, argv, argc);
     add_command(session->worker, &job, kw_command_resolve(call_argv, count), call_argv, count);
     kw_free(call_argv);
-    kw_txn_scheduler_start(session->worker, &job);
+    kw_txn_enqueue(&job);
 }
 
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
@@ -357,7 +364,7 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
         if (!kw_namespace_is_internal(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, &key);
     }
     job.watches = kw_watch_take_set(&session->pipeline);
-    kw_txn_scheduler_start(session->worker, &job);
+    kw_txn_enqueue(&job);
 }
 
 /* ---- WATCH */
@@ -437,6 +444,8 @@ static void begin_watch(const struct kw_call *call) {
     struct kw_watch_set *set = kw_watch_widen(&session->pipeline);
     for (size_t i = 1; i < call->argc; i++) kw_watch_set_add(set, &call->argv[i], NULL);
     *pending = (struct pending_watch){session->worker, new_request(session, call->cmd, 0)};
+    kw_request_begin_async(session->worker, pending->req);
+    session->pipeline.wait_idle = true;
     kw_watch_set_wait(set, on_watching, pending);
 }
 
@@ -446,8 +455,8 @@ static void begin_any(const struct kw_call *call) {
     if (!kw_cross_slot_try_block(call)) begin_command(call);
 }
 
-/* Starts a cross-slot operation once all earlier commands have completed. */
-static bool run_when_idle(const struct kw_call *call, void (*begin)(const struct kw_call *call)) {
+/* Starts a cross-slot operation. One that cannot wait in the pipeline first waits for all earlier commands. */
+static bool run(const struct kw_call *call, void (*begin)(const struct kw_call *call)) {
     struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
     kw_str_clear(&worker->scratch);
@@ -455,7 +464,8 @@ static bool run_when_idle(const struct kw_call *call, void (*begin)(const struct
         kw_command_reject(session, call->cmd, &worker->scratch);
         return true;
     }
-    if (kw_command_awaits_earlier(session)) return false;
+    bool holds_client = begin == begin_watch || call->cmd->serving->how == KW_SERVE_BLOCKING;
+    if (holds_client && kw_command_awaits_earlier(session)) return false;
     begin(call);
     return true;
 }
@@ -465,7 +475,7 @@ bool kw_cross_slot_run_leaving(const struct kw_call *call, int slot) {
     struct kw_worker *worker = session->worker;
     struct kw_str *frame = &worker->scratch;
     kw_str_clear(frame);
-    if (slot < 0 || !wrap_script(call, (unsigned)slot, frame)) return run_when_idle(call, begin_any);
+    if (slot < 0 || !wrap_script(call, (unsigned)slot, frame)) return run(call, begin_any);
     struct kw_request *req = kw_command_enqueue(session, call->cmd, slot);
     req->wrapped_script = true;
     req->sets_seed = call->plan.flags & KW_SCRIPT_RANDOMSEED;
@@ -486,7 +496,7 @@ bool kw_cross_slot_run_or_reject(const struct kw_call *call, const struct kw_pla
     if (kw_cluster_rejects(session, cmd, &worker->scratch)) {
         /* The error is already in worker->scratch. */
     } else if (plan->kind == KW_PLAN_SPLIT || plan->cross_slot) {
-        if (kw_cross_slot_accepts(cmd, &worker->scratch)) return run_when_idle(call, begin_any);
+        if (kw_cross_slot_accepts(cmd, &worker->scratch)) return run(call, begin_any);
     } else {
         kw_names_clean(session->pipeline.ns, plan->error, &worker->scratch);
     }
@@ -495,5 +505,5 @@ bool kw_cross_slot_run_or_reject(const struct kw_call *call, const struct kw_pla
 }
 
 bool kw_cross_slot_run_watch(struct kw_call *call) {
-    return run_when_idle(call, begin_watch);
+    return run(call, begin_watch);
 }

@@ -1,7 +1,6 @@
 /*
- * Turns a client's commands into cross-slot transactions (proxy/txn/scheduler.h). Functions that
- * start a transaction require the client's earlier requests to be complete, and hold back later ones. Call them on the
- * worker's thread.
+ * Turns a client's commands into cross-slot transactions, which then wait in its pipeline (proxy/txn/pipelining.h).
+ * Call these functions on the worker's thread.
  */
 #pragma once
 

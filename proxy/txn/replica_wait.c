@@ -226,6 +226,17 @@ void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *li
     (*at)->later = transfer;
 }
 
+bool kw_txn_replication_is_stalled(const struct kw_txn_scheduler *scheduler, const struct kw_node *node) {
+    uint64_t now_us = kw_worker_now_us(scheduler->worker);
+    const struct kw_txn_replication *const lists[] = {scheduler->confirming, scheduler->replications};
+    for (size_t i = 0; i < KW_ARRAY_LEN(lists); i++) {
+        for (const struct kw_txn_replication *at = lists[i]; at; at = at->next) {
+            if (at->link->node == node && at->covered && now_us - at->start_us >= KW_UNRESPONSIVE_US) return true;
+        }
+    }
+    return false;
+}
+
 /* A primary without a lease has no replica that would confirm its rejections. */
 static void finish_rejected(struct kw_txn_transfer **list) {
     for (struct kw_txn_transfer *transfer; (transfer = *list);) {

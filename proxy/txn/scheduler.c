@@ -1,11 +1,10 @@
-/* Admits runs in key order, and drives each when a reply arrives or its timer expires. */
+/* Creates runs, and drives each when a reply arrives or its timer expires. */
 #include "proxy/txn/scheduler.h"
 
 #include <stdio.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/hash.h"
 #include "base/log.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/numbered_databases.h"
@@ -13,6 +12,7 @@
 #include "lua/client_scripts/script.h"
 #include "lua/registry/scripts.h"
 #include "lua/scripts/embedded.h"
+#include "proxy/core/contention.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -48,6 +48,7 @@ struct kw_txn_scheduler *kw_txn_scheduler_of(struct kw_worker *worker) {
     scheduler->worker = worker;
     scheduler->completed_tail = &scheduler->completed;
     scheduler->timer_us = UINT64_MAX;
+    TAILQ_INIT(&scheduler->queue);
     uv_timer_init(&worker->loop, &scheduler->timer);
     scheduler->timer.data = scheduler;
     return worker->txn = scheduler;
@@ -84,6 +85,10 @@ static enum kw_txn_locking check_locking(void *ctx, const char **reason) {
     return KW_TXN_LOCKING_UNAVAILABLE;
 }
 
+static void on_conflict(void *ctx, unsigned slot) {
+    kw_contention_add(slot, kw_worker_now_s(ctx));
+}
+
 bool kw_txn_scheduler_can_lock(struct kw_worker *worker) {
     return worker->server->may_lock;
 }
@@ -101,12 +106,13 @@ void kw_txn_scheduler_new_name(struct kw_worker *worker, unsigned replicas, char
 
 struct kw_txn_options kw_txn_default_options(struct kw_worker *worker, unsigned replicas) {
     const struct kw_limits *limits = kw_server_limits(worker->server);
-    struct kw_txn_options options = {.cluster = {shard_of, check_locking, worker},
+    struct kw_txn_options options = {.cluster = {shard_of, check_locking, on_conflict, worker},
                                      .hop_script = kw_lua_hop_script(),
                                      .read_script = kw_lua_read_script(),
                                      .timeout_us = limits->request_timeout_us,
                                      .max_bytes = limits->cross_slot_max_bytes,
                                      .max_hops = limits->cross_slot_max_hops,
+                                     .lacks_module = kw_worker_lacks_module(worker),
                                      .durable = required_replicas(worker, replicas) > 0};
     kw_txn_scheduler_new_name(worker, replicas, options.name);
     return options;
@@ -118,41 +124,6 @@ static uint16_t any_available_slot(struct kw_worker *worker) {
         if (node && !node->failed) return (uint16_t)slot;
     }
     return 0;
-}
-
-/* ---- The admission queue. Keys are hashed into buckets, and each run waits for the previous run in each bucket. */
-
-static void join_bucket(struct kw_txn_run *run, unsigned bucket) {
-    KW_ASSERT(bucket < KW_TXN_QUEUE_BUCKETS);
-    struct kw_txn_run *last = run->scheduler->last_in_bucket[bucket];
-    if (last == run) return;
-    run->scheduler->last_in_bucket[bucket] = run;
-    kw_str_append(&run->buckets, &bucket, sizeof(bucket));
-    if (!last) return;
-    kw_str_append(&last->successors, &run, sizeof(struct kw_txn_run *));
-    run->predecessors++;
-}
-
-static void join_queue(struct kw_txn_run *run, bool takes_token) {
-    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    for (size_t i = 0; i < program->key_count; i++)
-        join_bucket(run, program->keys[i]->node.hash % KW_TXN_QUEUE_BUCKETS);
-    struct kw_arg prefix = kw_txn_token_prefix(run->txn);
-    if (takes_token) join_bucket(run, kw_hash(prefix.data, prefix.len) % KW_TXN_QUEUE_BUCKETS);
-}
-
-static void leave_queue(struct kw_txn_run *run) {
-    for (size_t i = 0; i < run->buckets.len / sizeof(unsigned); i++) {
-        struct kw_txn_run **last = &run->scheduler->last_in_bucket[((const unsigned *)run->buckets.data)[i]];
-        if (*last == run) *last = NULL;
-    }
-    for (size_t i = 0; i < run->successors.len / sizeof(struct kw_txn_run *); i++) {
-        struct kw_txn_run *successor = ((struct kw_txn_run **)run->successors.data)[i];
-        KW_ASSERT(successor->predecessors > 0);
-        if (--successor->predecessors == 0) kw_txn_run_wake(successor);
-    }
-    kw_str_deinit(&run->buckets);
-    kw_str_deinit(&run->successors);
 }
 
 /* ---- Runs */
@@ -195,11 +166,11 @@ static void log_outcome(const struct kw_txn *txn) {
     }
 }
 
-static void remove_run(struct kw_txn_run *run) {
+void kw_txn_run_free(struct kw_txn_run *run) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
     *(run->prev ? &run->prev->next : &scheduler->runs) = run->next;
     if (run->next) run->next->prev = run->prev;
-    leave_queue(run);
+    kw_txn_queue_leave(run);
     log_outcome(run->txn);
     scheduler->worker->stats.txn_recoveries +=
         kw_txn_summary_of(run->txn)->recovered && !kw_txn_summary_of(run->txn)->parked;
@@ -234,6 +205,10 @@ static void update_script_profiles(struct kw_txn_run *run) {
     struct kw_script_profile *single =
         summary->ran && summary->distributed ? single_script_profile(run->scheduler, program) : NULL;
     if (!single) return;
+    if (summary->tried_copies) {
+        kw_script_profile_record_copies(single, !summary->left_home);
+        return;
+    }
     kw_script_profile_record_home(single, summary->read_at_home);
     if (summary->better_home != SIZE_MAX) single->home_key = (unsigned)summary->better_home;
 }
@@ -246,20 +221,24 @@ static void count_reply(struct kw_stats *stats, const struct kw_txn_summary *sum
 }
 
 /* The fastest step shows how much of each further round trip was spent in the network. */
-static void record_slow(const struct kw_txn_run *run, const struct kw_request *client, uint64_t total_us) {
+static void record_slow(struct kw_worker *worker, const struct kw_request *client, const struct kw_txn_timing *timing,
+                        uint64_t total_us) {
     uint64_t first_us = client->wrapped_script ? client->sent_us : client->start_us;
-    uint64_t network_us = run->timing.rounds ? (run->timing.rounds - 1) * run->timing.round_trip_us : 0;
-    struct kw_slow_times times = {.node_us = run->timing.commands_us - network_us, .lock_us = run->timing.lock_us};
-    uint64_t running_us = kw_worker_now_us(run->scheduler->worker) - first_us;
+    uint64_t network_us = timing->rounds ? (timing->rounds - 1) * timing->round_trip_us : 0;
+    struct kw_slow_times times = {.node_us = timing->commands_us - network_us, .lock_us = timing->lock_us};
+    uint64_t running_us = kw_worker_now_us(worker) - first_us;
     if (running_us > times.node_us + times.lock_us) times.hop_us = running_us - times.node_us - times.lock_us;
-    kw_slowlog_observe_txn(run->scheduler->worker, client, total_us, &times);
+    kw_slowlog_observe_txn(worker, client, total_us, &times);
 }
 
 /* A step names only one of the slots that it writes to, and some steps can follow the reply. */
 static void record_writes(struct kw_pipeline *pipeline, const struct kw_txn_program *program) {
     if (!pipeline || !kw_txn_program_may_write(program)) return;
     if (program->has_undeclared) kw_written_add(&pipeline->written, -1);
-    for (size_t i = 0; i < program->key_count; i++) kw_written_add(&pipeline->written, program->keys[i]->slot);
+    for (size_t i = 0; i < program->key_count; i++) {
+        pipeline->written.ranges |= kw_slot_range_bit(program->keys[i]->slot);
+        kw_written_add(&pipeline->written, program->keys[i]->slot);
+    }
 }
 
 /* A transaction can time out without reaching the shard that is down, because it waits for others that need it. */
@@ -274,30 +253,34 @@ static void blame_outage(struct kw_worker *worker, const struct kw_txn_program *
     *reply = outage;
 }
 
-static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
-    struct kw_worker *worker = run->scheduler->worker;
-    struct kw_request *client = run->client;
-    run->client = NULL;
-    if (!kw_txn_summary_of(run->txn)->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT"))
-        blame_outage(worker, kw_txn_program_of(run->txn), reply);
-    count_reply(&worker->stats, kw_txn_summary_of(run->txn), reply);
-    update_script_profiles(run);
-    record_writes(client->pipeline, kw_txn_program_of(run->txn));
-    kw_txn_affinity_record(run->scheduler, kw_txn_program_of(run->txn), kw_txn_summary_of(run->txn),
-                           kw_worker_now_us(worker) - run->start_us);
-    if (run->on_reply) {
-        run->on_reply(run->ctx, reply);
+void kw_txn_finish_request(struct kw_worker *worker, const struct kw_txn_job *job, const struct kw_txn_program *program,
+                           const struct kw_txn_summary *summary, const struct kw_txn_timing *timing,
+                           struct kw_str *reply) {
+    struct kw_request *client = job->client;
+    if (!summary->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT")) blame_outage(worker, program, reply);
+    count_reply(&worker->stats, summary, reply);
+    record_writes(client->pipeline, program);
+    kw_txn_affinity_record(worker->txn, program, summary, timing->elapsed_us);
+    if (job->on_reply) {
+        job->on_reply(job->ctx, reply);
         return;
     }
-    /* a forwarded script was parked to keep its order */
-    if (client->state == KW_REQ_PARKED) kw_dispatch_remove(client);
-    /* Redis 7.0 tracks only a script's declared keys, and a step declares none. */
-    client->tracking.tracked = kw_command_accepts_newer() && !run->used_watch_link;
+    if (client->state == KW_REQ_PARKED) kw_dispatch_remove(client); /* it has held its place in the pipeline */
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
     kw_stats_time(&worker->stats, client->cmd, total_us);
-    record_slow(run, client, total_us);
-    if (kw_txn_summary_of(run->txn)->ran) client->flags |= KW_REQF_SCRIPT_FAILED;
+    record_slow(worker, client, timing, total_us);
+    if (summary->ran) client->flags |= KW_REQF_SCRIPT_FAILED;
     kw_request_finish_async(worker, client, reply);
+}
+
+static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
+    const struct kw_txn_job job = {.client = run->client, .on_reply = run->on_reply, .ctx = run->ctx};
+    run->client = NULL;
+    update_script_profiles(run);
+    /* Redis 7.0 tracks only a script's declared keys, and a step declares none. */
+    if (!job.on_reply) job.client->tracking.tracked = kw_command_accepts_newer() && !run->used_watch_link;
+    kw_txn_finish_request(run->scheduler->worker, &job, kw_txn_program_of(run->txn), kw_txn_summary_of(run->txn),
+                          &run->timing, reply);
 }
 
 /*
@@ -333,7 +316,7 @@ static bool withdraws(struct kw_txn_run *run) {
     else
         kw_request_withdraw_async(run->scheduler->worker, client);
     kw_str_deinit(&nil);
-    remove_run(run);
+    kw_txn_run_free(run);
     return true;
 }
 
@@ -346,14 +329,43 @@ static void drive(struct kw_txn_run *run) {
     if (run->timing.locking_since_us) run->timing.lock_us += time.now_us - run->timing.locking_since_us;
     run->timing.locking_since_us = kw_txn_is_locking(run->txn) ? time.now_us : 0;
     struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
-    if (reply) deliver_reply(run, reply);
-    if (kw_txn_has_sent_releases(run->txn)) leave_queue(run);
+    run->timing.elapsed_us = time.now_us - run->start_us;
+    if (run->batch.first) kw_txn_batch_report(run, reply);
+    if (reply && run->client) deliver_reply(run, reply);
+    if (kw_txn_has_sent_releases(run->txn) || kw_txn_summary_of(run->txn)->canceled) {
+        kw_txn_queue_leave(run);
+    } else if (kw_txn_is_committed(run->txn)) {
+        kw_txn_queue_leave_home(run);
+    }
     run->due = false;
     if (kw_txn_is_finished(run->txn)) {
-        remove_run(run);
+        kw_txn_run_free(run);
     } else {
         arm_timer(run->scheduler, kw_txn_wake_us(run->txn));
     }
+}
+
+/*
+ * Makes the most contended key the home if BEGIN can then finish with it. Returns true if the transaction is expected
+ * not to lock the keys on its home shard.
+ */
+static bool choose_home(struct kw_txn_scheduler *scheduler, struct kw_txn_job *job, struct kw_txn_options *options) {
+    enum { MAX_COPIED_KEYS = 16 };
+    struct kw_txn_program *program = &job->program;
+    struct kw_script_profile *profile = single_script_profile(scheduler, program);
+    size_t hottest = job->watches ? SIZE_MAX : kw_txn_hottest_key(scheduler->worker, program);
+    /* A node tracks no reads of a copy. */
+    bool may_copy = profile && program->script_writes && !job->takes_token && !job->expects_reads &&
+                    !job->resumed_id.data && program->key_count <= MAX_COPIED_KEYS &&
+                    !(job->client->flags & KW_REQF_TRACKING);
+    options->copies_keys = may_copy && hottest != SIZE_MAX && kw_script_profile_tries_copies(profile);
+    if (options->copies_keys || (hottest != SIZE_MAX && !program->needs_hops)) {
+        program->home_key = hottest;
+    } else if (profile) {
+        if (profile->home_key < program->key_count) program->home_key = profile->home_key;
+        options->expects_home = kw_script_profile_expects_home(profile);
+    }
+    return options->copies_keys ? kw_script_profile_trusts_copies(profile) : !program->needs_hops && !job->watches;
 }
 
 void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
@@ -365,11 +377,10 @@ void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
     options.token_levels = job->token_levels;
     if (job->copies_any_size) options.max_bytes = INT64_MAX;
     options.expects_reads = job->expects_reads;
-    const struct kw_script_profile *profile = single_script_profile(scheduler, &job->program);
-    if (profile && profile->home_key < job->program.key_count) job->program.home_key = profile->home_key;
-    options.expects_home = profile && kw_script_profile_expects_home(profile);
+    kw_request_begin_async(worker, job->client);
+    if (kw_txn_program_may_write(&job->program)) kw_txn_queue_note_overlaps(scheduler, &job->program);
+    bool spares_home = choose_home(scheduler, job, &options);
     options.client_watches = job->watches != NULL;
-    options.lacks_module = kw_worker_lacks_module(worker);
     struct kw_txn *txn = job->resumed_id.data ? kw_txn_resume(&job->resumed_id, &job->program, &options, &time)
                                               : kw_txn_new(&job->program, &options, &time);
     KW_ASSERT(txn);
@@ -379,10 +390,10 @@ void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
     run->ctx = job->ctx;
     run->client_watches = job->watches;
     job->watches = NULL;
-    if (!job->resumed_id.data && kw_txn_will_lock(txn)) join_queue(run, job->takes_token);
+    run->takes_token = job->takes_token;
+    run->spares_home = spares_home;
     if (job->client->wrapped_script) kw_txn_run_time_step(run, job->client->sent_us, true); /* its first hop */
-    if (run->predecessors > 0) run->timing.locking_since_us = time.now_us;
-    if (run->predecessors == 0) kw_txn_run_wake(run);
+    (job->resumed_id.data ? kw_txn_run_wake : kw_txn_queue_add)(run);
 }
 
 /* ---- Event loop */
@@ -393,7 +404,7 @@ static void wake_due_runs(struct kw_txn_scheduler *scheduler) {
     scheduler->timer_us = UINT64_MAX;
     scheduler->waits_due = true;
     for (struct kw_txn_run *run = scheduler->runs; run; run = run->next) {
-        uint64_t wake_us = run->predecessors ? UINT64_MAX : kw_txn_wake_us(run->txn);
+        uint64_t wake_us = run->is_queued ? UINT64_MAX : kw_txn_wake_us(run->txn);
         if (wake_us <= now_us) {
             kw_txn_run_wake(run);
         } else if (wake_us < next_us) {
@@ -406,7 +417,7 @@ static void wake_due_runs(struct kw_txn_scheduler *scheduler) {
 bool kw_txn_scheduler_has_work(const struct kw_worker *worker) {
     const struct kw_txn_scheduler *scheduler = worker->txn;
     return scheduler && (scheduler->completed || scheduler->due || scheduler->replications || scheduler->timer_fired ||
-                         scheduler->waits_due);
+                         scheduler->waits_due || scheduler->queue_due || scheduler->pipelined.first);
 }
 
 void kw_txn_scheduler_process(struct kw_worker *worker) {
@@ -415,10 +426,15 @@ void kw_txn_scheduler_process(struct kw_worker *worker) {
     kw_txn_transfers_collect(scheduler);
     if (scheduler->timer_fired) wake_due_runs(scheduler);
     if (scheduler->waits_due) arm_timer(scheduler, kw_txn_waits_drive(scheduler));
-    while (scheduler->due) {
+    if (scheduler->pipelined.first) kw_txn_batch_submit(scheduler);
+    while (scheduler->due || scheduler->queue_due) {
         struct kw_txn_run *run = scheduler->due;
-        scheduler->due = run->next_due;
-        drive(run);
+        if (run) {
+            scheduler->due = run->next_due;
+            drive(run);
+        } else {
+            kw_txn_queue_admit(scheduler);
+        }
     }
     kw_txn_replication_flush(scheduler);
 }
@@ -461,7 +477,7 @@ bool kw_txn_scheduler_is_busy(const struct kw_worker *worker) {
 void kw_txn_scheduler_abandon(struct kw_worker *worker) {
     if (!worker->txn || !worker->txn->runs) return;
     for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
-        leave_queue(run);
+        kw_txn_queue_leave(run);
         kw_txn_abandon(run->txn);
         kw_txn_run_wake(run);
     }
@@ -474,7 +490,9 @@ void kw_txn_scheduler_tick(struct kw_worker *worker) {
     if (sweeps) kw_txn_recovery_sweep(kw_txn_scheduler_of(worker));
     if (!worker->txn) return;
     for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
-        if (run->start_us && kw_worker_now_us(worker) - run->start_us > QUEUE_STALL_US) leave_queue(run);
+        uint64_t age_us = run->start_us ? kw_worker_now_us(worker) - run->start_us : 0;
+        if (age_us > QUEUE_STALL_US) kw_txn_queue_leave(run);
+        if (age_us > KW_UNRESPONSIVE_US && run->batch.first && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
     }
     check_long_scripts(worker);
     kw_txn_waits_tick(worker->txn);
@@ -490,6 +508,7 @@ void kw_txn_scheduler_deinit(struct kw_worker *worker) {
     if (!scheduler) return;
     KW_ASSERT(!scheduler->runs); /* they count as asynchronous requests, which the worker waits for */
     kw_txn_waits_deinit(scheduler);
+    kw_table_deinit(&scheduler->claims);
     kw_free(scheduler);
     worker->txn = NULL;
 }

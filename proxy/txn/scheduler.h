@@ -1,7 +1,7 @@
 /*
  * Runs a worker's cross-slot transactions. It sends the steps that their coordinators (cluster/txn/coordinator.h)
- * request, and waits for replication where a step requires it. Transactions on one worker that share a key start in
- * arrival order instead of competing for its lock. Call these functions on the worker's thread unless noted.
+ * request, and waits for replication where a step requires it. Transactions on one worker that need the same lock take
+ * turns instead of competing for it (key_queue.c). Call these functions on the worker's thread unless noted.
  */
 #pragma once
 
@@ -14,10 +14,12 @@ struct kw_worker;
 
 struct kw_txn_job {
     struct kw_txn_program program;
-    struct kw_request *client;       /* has KW_REQF_ASYNC; the transaction finishes even if the client disconnects */
-    struct kw_watch_set *watches;    /* owned; the client's WATCH state, or NULL */
+    struct kw_request *client;    /* gets KW_REQF_ASYNC, so the transaction finishes even if the client disconnects */
+    struct kw_watch_set *watches; /* owned; the client's WATCH state, or NULL */
     bool takes_token, expects_reads; /* see struct kw_txn_options */
     unsigned token_levels;           /* likewise */
+    bool is_node_wide;               /* one of its scripts may call FLUSHDB or a similar command */
+    bool may_publish;                /* one of its commands or scripts may send a message */
     bool copies_any_size;            /* ignores cross-slot-max-bytes */
     struct kw_arg resumed_id;        /* ID of a transaction that a forwarded script committed, or data == NULL */
     /* If set, receives the reply once instead of the client, and may modify it. */

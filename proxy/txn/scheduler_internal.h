@@ -1,6 +1,7 @@
 /* Private state of the transaction scheduler, shared by the files in this directory. */
 #pragma once
 
+#include <sys/queue.h>
 #include <uv.h>
 
 #include "cluster/slot.h"
@@ -8,7 +9,46 @@
 #include "proxy/txn/scheduler.h"
 #include "proxy/upstream/internal.h"
 
-enum { KW_TXN_QUEUE_BUCKETS = 16384 };
+/* Where a transaction has spent its time, for the slow log. */
+struct kw_txn_timing {
+    uint64_t lock_us, commands_us; /* spent on locks, and with a step in flight that runs commands */
+    uint64_t locking_since_us;     /* 0 unless it is taking or waiting for locks */
+    uint64_t replied_us;           /* when the last step that runs commands replied */
+    uint64_t round_trip_us;        /* of the fastest step; 0: none yet */
+    unsigned rounds;               /* the round trips in `commands_us` */
+    uint64_t elapsed_us;           /* from its first step until its reply */
+};
+
+/*
+ * A transaction in its client's pipeline (pipelining.h). Its request owns it. While it is a member of a batch, only the
+ * batch's worker may change the fields from `next` on, and no worker may change the program.
+ */
+struct kw_queued_txn {
+    struct kw_txn_job job;
+    struct kw_worker *worker; /* the client's */
+    uint16_t *slots;          /* owned; those of its keys */
+    size_t slot_count;
+    unsigned replicas; /* the durability that its key families require */
+    bool may_merge;    /* it can share a batch with others, and has not been part of one that failed */
+    bool only_reads;   /* it is expected to */
+    bool follows_all;  /* it must wait for all earlier requests, whatever their slots */
+    bool is_started;
+    bool is_in_front; /* it has started when only members of its own batch were ahead of it */
+
+    struct kw_queued_txn *next; /* in its batch */
+    size_t first_command;       /* its position in the batch's program */
+    uint64_t arrived_us;        /* on the batch's worker */
+    struct kw_str reply;        /* owned; empty if it must run again, alone */
+    struct kw_txn_summary summary;
+    struct kw_txn_timing timing;
+    bool was_merged; /* its batch had other members */
+};
+
+/* Transactions that run as one program, in this order. An empty batch is all zeros. */
+struct kw_txn_batch {
+    struct kw_queued_txn *first, *last;
+    size_t count, keys, bytes; /* of all that it has had */
+};
 
 /* A transaction in progress. */
 struct kw_txn_run {
@@ -16,7 +56,8 @@ struct kw_txn_run {
     struct kw_txn_run *next_due;
     struct kw_txn_scheduler *scheduler;
     struct kw_txn *txn;        /* owned */
-    struct kw_request *client; /* NULL after the reply, and for a recovery */
+    struct kw_request *client; /* NULL after the reply, for a recovery, and for a batch */
+    struct kw_txn_batch batch; /* the members that have no reply yet, unless it has just one client */
     void (*on_reply)(void *ctx, struct kw_str *reply);
     void *ctx;
     struct kw_watch_set *client_watches, *read_watches; /* owned; either may be NULL */
@@ -26,19 +67,14 @@ struct kw_txn_run {
     bool due;             /* queued in scheduler->due */
     bool used_watch_link; /* a step has run commands on the link with the client's watches, which tracks no reads */
 
-    /* For the slow log. */
-    struct {
-        uint64_t lock_us, commands_us; /* spent on locks, and with a step in flight that runs commands */
-        uint64_t locking_since_us;     /* 0 unless it is taking or waiting for locks */
-        uint64_t replied_us;           /* when the last step that runs commands replied */
-        uint64_t round_trip_us;        /* of the fastest step; 0: none yet */
-        unsigned rounds;               /* the round trips in `commands_us` */
-    } timing;
+    struct kw_txn_timing timing;
 
-    /* The admission queue. */
-    struct kw_str buckets;    /* owned array of unsigned: the buckets of its keys */
-    struct kw_str successors; /* owned array of pointers to the runs that wait for this one */
-    unsigned predecessors;
+    /* key_queue.c */
+    TAILQ_ENTRY(kw_txn_run) queue_entry;
+    struct kw_str claims; /* owned array */
+    bool is_queued;       /* it has not started */
+    bool takes_token;
+    bool spares_home; /* it is expected not to lock the keys on its home shard */
 };
 
 /* A step in flight to a node. */
@@ -69,10 +105,17 @@ struct kw_txn_scheduler {
     uint64_t timer_us; /* expiry time, or UINT64_MAX if the timer is stopped */
     bool timer_fired, waits_due;
     uint64_t name_seq;
-    struct kw_txn_run *last_in_bucket[KW_TXN_QUEUE_BUCKETS];
     struct kw_txn_waits *waits; /* owned; NULL until a client blocks */
     uint64_t sweep_us;          /* when recovery last queried the nodes */
     unsigned sweeps;            /* how often it has */
+
+    /* key_queue.c */
+    TAILQ_HEAD(, kw_txn_run) queue; /* the runs that wait for keys, oldest first */
+    struct kw_table claims;         /* owned; by the hash of a key */
+    bool queue_due;                 /* one of them may be able to start */
+
+    /* group_commit.c */
+    struct kw_txn_batch pipelined; /* one client's transactions, which a pass has just started */
 
     /* slot_affinity.c */
     struct kw_txn_partner {
@@ -106,10 +149,44 @@ void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *li
 /* Sends one WAIT per link, after all the steps that need it. */
 void kw_txn_replication_flush(struct kw_txn_scheduler *scheduler);
 
+/* Returns true if a step has waited for the node's replicas for KW_UNRESPONSIVE_US. */
+bool kw_txn_replication_is_stalled(const struct kw_txn_scheduler *scheduler, const struct kw_node *node);
+
+/* key_queue.c: counts contention for each of the program's keys that a run on this worker is using. */
+void kw_txn_queue_note_overlaps(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program);
+/* Returns the index of the program's most contended key, or SIZE_MAX if none is contended. */
+size_t kw_txn_hottest_key(struct kw_worker *worker, const struct kw_txn_program *program);
+/* Wakes a new run once it can expect to get its locks. */
+void kw_txn_queue_add(struct kw_txn_run *run);
+/* Starts the queued runs that can start. */
+void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler);
+/* Lets later runs use the run's keys, or only those that it does not lock. */
+void kw_txn_queue_leave(struct kw_txn_run *run);
+void kw_txn_queue_leave_home(struct kw_txn_run *run);
+
+/* group_commit.c: returns true if the transaction can be added to scheduler->pipelined, and does that. */
+bool kw_txn_batch_has_room(const struct kw_txn_scheduler *scheduler, const struct kw_queued_txn *queued);
+void kw_txn_batch_add(struct kw_txn_scheduler *scheduler, struct kw_queued_txn *queued);
+/* Starts scheduler->pipelined, possibly on another worker, and empties it. */
+void kw_txn_batch_submit(struct kw_txn_scheduler *scheduler);
+/* Returns true if the batch of a queued run is worth adding to that of `run`, which is about to start. */
+bool kw_txn_batch_attracts(const struct kw_txn_run *run, const struct kw_txn_run *other);
+/* Does that, and frees `other`. */
+void kw_txn_batch_absorb(struct kw_txn_run *run, struct kw_txn_run *other);
+/* Returns true if the run's program needs a shard that would delay it now. */
+bool kw_txn_batch_would_stall(const struct kw_txn_run *run);
+/* Hands each member whose outcome is known back to its client's worker. `reply` is the batch's own, or NULL. */
+void kw_txn_batch_report(struct kw_txn_run *run, const struct kw_str *reply);
+
+/* Completes a client's request with the reply of its transaction, and updates the statistics. */
+void kw_txn_finish_request(struct kw_worker *worker, const struct kw_txn_job *job, const struct kw_txn_program *program,
+                           const struct kw_txn_summary *summary, const struct kw_txn_timing *timing,
+                           struct kw_str *reply);
 /* Returns the options of a new transaction that needs `replicas` acknowledgments, or more if 'durable' says so. */
 struct kw_txn_options kw_txn_default_options(struct kw_worker *worker, unsigned replicas);
 /* Adds a run, which owns `txn`. It starts when it is woken. */
 struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas);
+void kw_txn_run_free(struct kw_txn_run *run);
 /* Schedules the run for the end of this loop iteration. */
 void kw_txn_run_wake(struct kw_txn_run *run);
 struct kw_txn_time kw_txn_now(struct kw_worker *worker);

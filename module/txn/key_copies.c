@@ -1,0 +1,173 @@
+/*
+ * Lets a script finish on its home shard although some of its keys are elsewhere, so that a hot key is never locked.
+ *
+ * The step that locks a small key returns a copy: its name, its expiry time and its DUMP payload, which is empty for a
+ * missing key. The first hop runs the script's calls on that copy. It defers the writes among them, which the key's own
+ * shard repeats later. They have the same effect there, because the key can neither change nor expire in between.
+ *
+ * Any other call on such a key suspends the script as usual. Deferred writes are not journaled, so a later hop then
+ * runs them itself.
+ */
+#include <string.h>
+
+#include "module/txn/steps_internal.h"
+
+enum {
+    MAX_COPY_BYTES = 8192,
+    MAX_CALLS = 256, /* each one restores the copy, so a long loop is faster on the key's own shard */
+};
+
+typedef struct {
+    kw_text name;
+    kw_text payload;     /* without bytes once the copy cannot be used anymore */
+    long long expiry_ms; /* negative if it has none */
+} key_copy;
+
+static bool is_one_of(kw_text text, const char *const *names) {
+    while (*names && !kw_text_is(text, *names)) names++;
+    return *names != NULL;
+}
+
+/* ---- Making copies */
+
+static kw_text read_key(kw_step *s, kw_list argv) {
+    return s->server->call(&s->scratch, argv, KW_CALL_READ);
+}
+
+/* The server limits the size of these encodings, and none of them has fields that expire. */
+static bool is_small(kw_step *s, kw_text key) {
+    static const char *const compact[] = {"int", "embstr", "listpack", "intset", NULL};
+    kw_text encoding = kw_reply_string(read_key(s, LIST(TEXT("OBJECT"), TEXT("ENCODING"), key)));
+    if (!kw_text_is(encoding, "raw")) return is_one_of(encoding, compact);
+    kw_token length = kw_reply_head(read_key(s, LIST(TEXT("STRLEN"), key)));
+    return length.type == ':' && length.integer <= MAX_COPY_BYTES;
+}
+
+/* Returns the payload, in `scratch`. It has no bytes if the key is too large. */
+static kw_text dump(kw_step *s, kw_text key, long long expiry_ms) {
+    if (expiry_ms == KW_NO_KEY) return TEXT("");
+    kw_text payload = kw_reply_string(read_key(s, LIST(TEXT("DUMP"), key)));
+    return payload.length > 0 && payload.length <= MAX_COPY_BYTES ? payload : (kw_text){0};
+}
+
+/* Without its expiry time, the key is also safe from a volatile-* eviction policy. */
+void kw_copy_lock_key(kw_step *s, kw_text key) {
+    if (kw_lock_find(s, key).owner.length) return; /* locking it again would lose its expiry time */
+    long long expiry_ms = s->server->get_expiry(key);
+    kw_text payload = expiry_ms == KW_NO_KEY || is_small(s, key) ? dump(s, key, expiry_ms) : (kw_text){0};
+    kw_text expiry = kw_arena_integer(&s->scratch, expiry_ms);
+    bool suspends = payload.bytes && expiry_ms >= 0;
+    kw_lock_take(s, key, suspends ? kw_arena_join(&s->scratch, LIST(TEXT("@"), expiry)) : TEXT(""));
+    if (suspends) kw_step_require(s, s->error.length || s->server->set_expiry(key, KW_NO_EXPIRY));
+    if (!payload.bytes) return;
+    kw_buffer_bulk(&s->reply, key);
+    kw_buffer_bulk(&s->reply, expiry);
+    kw_buffer_bulk(&s->reply, payload);
+}
+
+/* ---- Using them */
+
+bool kw_copies_open(kw_hop *h) {
+    kw_list fields = h->step->copies;
+    for (size_t i = 0; i + 2 < fields.count; i += 3) {
+        key_copy *copy = kw_table_put(&h->copies, &h->step->arena, fields.items[i], sizeof *copy);
+        if (!kw_text_to_integer(fields.items[i + 1], &copy->expiry_ms)) return false;
+        copy->payload = fields.items[i + 2];
+    }
+    return fields.count % 3 == 0;
+}
+
+/* The effect of these commands depends only on their arguments and on their one key. */
+static bool is_repeatable(kw_text name) {
+    static const char *const names[] = {"append",
+                                        "decr",
+                                        "decrby",
+                                        "del",
+                                        "expire",
+                                        "expireat",
+                                        "getdel",
+                                        "getset",
+                                        "hdel",
+                                        "hincrby",
+                                        "hincrbyfloat",
+                                        "hmset",
+                                        "hset",
+                                        "hsetnx",
+                                        "incr",
+                                        "incrby",
+                                        "incrbyfloat",
+                                        "lpop",
+                                        "lpush",
+                                        "lrem",
+                                        "lset",
+                                        "ltrim",
+                                        "persist",
+                                        "pexpire",
+                                        "pexpireat",
+                                        "psetex",
+                                        "rpop",
+                                        "rpush",
+                                        "sadd",
+                                        "set",
+                                        "setex",
+                                        "setnx",
+                                        "srem",
+                                        "unlink",
+                                        "zadd",
+                                        "zincrby",
+                                        "zpopmax",
+                                        "zpopmin",
+                                        "zrem",
+                                        "zremrangebylex",
+                                        "zremrangebyrank",
+                                        "zremrangebyscore",
+                                        NULL};
+    return is_one_of(name, names);
+}
+
+/* That time may have passed when the write is repeated. The key is then deleted, so no later write is predictable. */
+static bool sets_absolute_expiry(kw_list argv) {
+    static const char *const commands[] = {"expireat", "pexpireat", NULL}, *const options[] = {"exat", "pxat", NULL};
+    for (size_t i = 3; i < argv.count && kw_text_is(argv.items[0], "set"); i++)
+        if (is_one_of(argv.items[i], options)) return true;
+    return is_one_of(argv.items[0], commands);
+}
+
+/* The TTL is relative and positive, because time stands still for the keys of a script. */
+static bool restore(kw_step *s, const key_copy *copy, kw_text name) {
+    if (copy->payload.length == 0) return true;
+    long long now_ms = s->server->now_ms();
+    long long ttl_ms = copy->expiry_ms < 0 ? 0 : copy->expiry_ms > now_ms ? copy->expiry_ms - now_ms : 1;
+    kw_list argv = LIST(TEXT("RESTORE"), name, kw_arena_integer(&s->scratch, ttl_ms), copy->payload, TEXT("REPLACE"));
+    return !kw_reply_is_error(s->server->call(&s->scratch, argv, KW_CALL_LOCAL));
+}
+
+static void defer(kw_hop *h, key_copy *copy, kw_list argv, kw_text temporary) {
+    kw_step *s = h->step;
+    kw_buffer_strings(&h->deferred, argv);
+    copy->expiry_ms = s->server->get_expiry(temporary);
+    copy->payload = sets_absolute_expiry(argv) ? (kw_text){0} : dump(s, temporary, copy->expiry_ms);
+    if (copy->payload.bytes) copy->payload = kw_arena_copy(&s->arena, copy->payload);
+}
+
+/* The temporary key exists only during one call, so a script that is killed leaves nothing behind. */
+bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply) {
+    kw_step *s = h->step;
+    if (h->journal.is_emulating || call->keys.count != 1 || call->argv.count < 2 ||
+        !kw_text_equals(call->argv.items[1], call->keys.items[0]) || (call->writes && !is_repeatable(call->name)))
+        return false;
+    key_copy *copy = kw_table_get(&h->copies, call->keys.items[0]);
+    kw_text temporary = kw_slot_key(&s->scratch, h->entry_slot, "tmp:1", TEXT(""));
+    if (!copy || !copy->payload.bytes || ++h->copy_calls > MAX_CALLS || !restore(s, copy, temporary)) return false;
+    size_t size = call->argv.count * sizeof(kw_text);
+    kw_text *argv = memcpy(kw_arena_alloc(&s->scratch, size), call->argv.items, size);
+    argv[1] = temporary;
+    unsigned flags = KW_CALL_CLIENT | KW_CALL_LOCAL | (h->resp == 3 ? KW_CALL_RESP3 : 0);
+    *reply = s->server->call(&s->scratch, (kw_list){argv, call->argv.count}, flags | (call->writes ? 0 : KW_CALL_READ));
+    if (call->writes && !kw_reply_is_error(*reply))
+        defer(h, copy, call->argv, temporary);
+    else
+        (void)kw_call_finish(h, *reply);
+    (void)s->server->call(&s->scratch, LIST(TEXT("UNLINK"), temporary), KW_CALL_LOCAL);
+    return true;
+}

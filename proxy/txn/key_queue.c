@@ -1,0 +1,186 @@
+/*
+ * Makes a worker's transactions take turns on a key, instead of competing for its lock on the node. This is only an
+ * optimization: the nodes' locks keep transactions apart.
+ *
+ * A run claims its keys when it starts. Runs that do not lock a key, because it is on their home shard, can share it.
+ * Batches take turns on such a key too, but only until their commit point. The ones that have queued up in the meantime
+ * then start as one (group_commit.c).
+ */
+#include "base/alloc.h"
+#include "base/hash.h"
+#include "proxy/core/contention.h"
+#include "proxy/core/worker.h"
+#include "proxy/txn/scheduler_internal.h"
+
+enum use { LOCKED, AT_HOME, AT_HOME_OF_BATCH, USE_COUNT };
+
+/* The runs that use the keys with one hash. */
+struct claim {
+    struct kw_table_node node;
+    uint64_t hash;
+    unsigned holders[USE_COUNT];
+};
+
+/* An element of run->claims. */
+struct hold {
+    struct claim *claim;
+    enum use use;
+};
+
+/* ---- Claims */
+
+static struct claim *find_claim(const struct kw_txn_scheduler *scheduler, uint64_t hash) {
+    struct kw_table_node *node = kw_table_find(&scheduler->claims, &hash, sizeof(hash));
+    return node ? KW_CONTAINER_OF(node, struct claim, node) : NULL;
+}
+
+static bool is_available(const struct kw_txn_scheduler *scheduler, uint64_t hash, enum use use) {
+    const struct claim *claim = find_claim(scheduler, hash);
+    if (!claim) return true;
+    return use != LOCKED && !claim->holders[LOCKED] && !(use == AT_HOME_OF_BATCH && claim->holders[use]);
+}
+
+static void take_claim(struct kw_txn_run *run, uint64_t hash, enum use use) {
+    struct hold hold = {find_claim(run->scheduler, hash), use};
+    if (!hold.claim) {
+        hold.claim = kw_malloc(sizeof(*hold.claim));
+        *hold.claim = (struct claim){.hash = hash};
+        kw_table_add(&run->scheduler->claims, &hold.claim->node, &hold.claim->hash, sizeof(hash));
+    }
+    hold.claim->holders[use]++;
+    kw_str_append(&run->claims, &hold, sizeof(hold));
+}
+
+/* Returns true if it has dropped any. */
+static bool drop_claims(struct kw_txn_run *run, bool keeps_locked) {
+    struct hold *holds = (struct hold *)(void *)run->claims.data;
+    size_t count = run->claims.len / sizeof(*holds), kept = 0;
+    for (size_t i = 0; i < count; i++) {
+        struct claim *claim = holds[i].claim;
+        if (keeps_locked && holds[i].use == LOCKED) {
+            holds[kept++] = holds[i];
+            continue;
+        }
+        claim->holders[holds[i].use]--;
+        if (claim->holders[LOCKED] || claim->holders[AT_HOME] || claim->holders[AT_HOME_OF_BATCH]) continue;
+        kw_table_remove(&run->scheduler->claims, &claim->node);
+        kw_free(claim);
+    }
+    run->claims.len = kept * sizeof(*holds);
+    return kept < count;
+}
+
+static enum use use_of(const struct kw_txn_run *run, const struct kw_txn_key *key) {
+    const uint16_t *owner = run->scheduler->worker->routes.owner;
+    if (!run->spares_home || owner[key->slot] != owner[kw_txn_home_slot(run->txn)]) return LOCKED;
+    return run->batch.first ? AT_HOME_OF_BATCH : AT_HOME;
+}
+
+static uint64_t token_hash(const struct kw_txn_run *run) {
+    struct kw_arg prefix = kw_txn_token_prefix(run->txn);
+    return kw_hash(prefix.data, prefix.len);
+}
+
+/* Returns true if `run` could use the keys of `txn` now. */
+static bool can_use(const struct kw_txn_run *run, const struct kw_txn *txn) {
+    const struct kw_txn_program *program = kw_txn_program_of(txn);
+    for (size_t i = 0; i < program->key_count; i++) {
+        if (!is_available(run->scheduler, program->keys[i]->node.hash, use_of(run, program->keys[i]))) return false;
+    }
+    return !run->takes_token || is_available(run->scheduler, token_hash(run), LOCKED);
+}
+
+static void take_claims(struct kw_txn_run *run, bool only_locked) {
+    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
+    for (size_t i = 0; i < program->key_count; i++) {
+        enum use use = use_of(run, program->keys[i]);
+        if (use == LOCKED || !only_locked) take_claim(run, program->keys[i]->node.hash, use);
+    }
+    if (run->takes_token) take_claim(run, token_hash(run), LOCKED);
+}
+
+/* ---- Contention */
+
+void kw_txn_queue_note_overlaps(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program) {
+    for (size_t i = 0; i < program->key_count && scheduler->claims.count > 0; i++) {
+        const struct kw_txn_key *key = program->keys[i];
+        if (find_claim(scheduler, key->node.hash)) kw_contention_add(key->slot, kw_worker_now_s(scheduler->worker));
+    }
+}
+
+/* Among similar keys, the lowest slot wins. Proxies that chose different homes would lock each other's. */
+size_t kw_txn_hottest_key(struct kw_worker *worker, const struct kw_txn_program *program) {
+    uint32_t now_s = kw_worker_now_s(worker);
+    unsigned highest = 0;
+    size_t hottest = SIZE_MAX;
+    for (size_t i = 0; i < program->key_count; i++) {
+        unsigned count = kw_contention_of(program->keys[i]->slot, now_s);
+        if (count > highest) highest = count;
+    }
+    for (size_t i = 0; i < program->key_count && highest > 0; i++) {
+        bool is_lower = hottest == SIZE_MAX || program->keys[i]->slot < program->keys[hottest]->slot;
+        if (is_lower && kw_contention_of(program->keys[i]->slot, now_s) > highest / 2) hottest = i;
+    }
+    return hottest;
+}
+
+/* ---- The queue */
+
+static void dequeue(struct kw_txn_run *run) {
+    if (run->is_queued) TAILQ_REMOVE(&run->scheduler->queue, run, queue_entry);
+    run->is_queued = false;
+}
+
+/* Adds the queued batches after `run` that could start with it. */
+static void gather(struct kw_txn_run *run) {
+    struct kw_txn_run *next;
+    for (struct kw_txn_run *other = TAILQ_NEXT(run, queue_entry); other; other = next) {
+        next = TAILQ_NEXT(other, queue_entry);
+        if (kw_txn_batch_attracts(run, other) && can_use(run, other->txn) && !kw_txn_batch_would_stall(other))
+            kw_txn_batch_absorb(run, other);
+    }
+}
+
+/* A batch waits for the end of the loop iteration, because others may arrive in the same one. */
+void kw_txn_queue_add(struct kw_txn_run *run) {
+    struct kw_txn_scheduler *scheduler = run->scheduler;
+    if (!kw_txn_will_lock(run->txn)) {
+        kw_txn_run_wake(run);
+    } else if (!run->batch.first && !scheduler->queue_due && can_use(run, run->txn)) {
+        take_claims(run, false);
+        kw_txn_run_wake(run);
+    } else {
+        run->is_queued = true;
+        run->timing.locking_since_us = kw_worker_now_us(scheduler->worker);
+        TAILQ_INSERT_TAIL(&scheduler->queue, run, queue_entry);
+        scheduler->queue_due |= run->batch.first != NULL;
+    }
+}
+
+/* The oldest run keeps later ones away from the keys that it will lock, so that it cannot starve. */
+void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
+    struct kw_txn_run *next;
+    for (struct kw_txn_run *run = TAILQ_FIRST(&scheduler->queue); run; run = next) {
+        (void)drop_claims(run, false);
+        bool starts = can_use(run, run->txn);
+        bool is_canceled = starts && run->batch.first && kw_txn_batch_would_stall(run) && kw_txn_cancel(run->txn);
+        if (starts && run->batch.first && !is_canceled) gather(run);
+        if (!is_canceled && (starts || run == TAILQ_FIRST(&scheduler->queue))) take_claims(run, !starts);
+        next = TAILQ_NEXT(run, queue_entry);
+        if (!starts) continue;
+        dequeue(run);
+        kw_txn_run_wake(run);
+    }
+    scheduler->queue_due = false;
+}
+
+void kw_txn_queue_leave(struct kw_txn_run *run) {
+    dequeue(run);
+    run->scheduler->queue_due |= drop_claims(run, false) && !TAILQ_EMPTY(&run->scheduler->queue);
+    kw_str_deinit(&run->claims);
+}
+
+void kw_txn_queue_leave_home(struct kw_txn_run *run) {
+    if (run->spares_home) run->scheduler->queue_due |= drop_claims(run, true) && !TAILQ_EMPTY(&run->scheduler->queue);
+    run->spares_home = false;
+}

@@ -1,0 +1,101 @@
+/*
+ * A transaction's request is parked in pipeline->active from its arrival until its reply, where it holds back later
+ * requests for any of its slots. The pass that finds nothing ahead of it starts it. The transactions that one pass
+ * starts become one batch (group_commit.c), so they need not wait for each other.
+ */
+#include "proxy/txn/pipelining.h"
+
+#include "base/alloc.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/active.h"
+#include "proxy/request/order.h"
+#include "proxy/txn/scheduler_internal.h"
+
+enum {
+    MAX_READING_TXNS = 16, /* of one client; each one watches its keys on connections of its own */
+    MAX_QUEUED_BYTES =
+        256 * 1024, /* the commands after a larger transaction stay in the socket until it has finished */
+};
+
+/* A transaction that may use any key, or that shares state with the client's next commands, runs alone. */
+static bool runs_alone(const struct kw_txn_job *job) {
+    const struct kw_pipeline *pipeline = job->client->pipeline;
+    return job->program.has_undeclared || job->is_node_wide || job->program.key_count == 0 || job->watches ||
+           pipeline->tracking || pipeline->no_touch || (pipeline->cold && pipeline->cold->capture) ||
+           job->program.frames.len > MAX_QUEUED_BYTES;
+}
+
+void kw_txn_enqueue(struct kw_txn_job *job) {
+    struct kw_request *req = job->client;
+    struct kw_worker *worker = req->pipeline->worker;
+    const struct kw_txn_program *program = &job->program;
+    bool is_alone = runs_alone(job);
+    req->pipeline->wait_idle |= is_alone;
+    if (is_alone && req == req->pipeline->queue_head) {
+        kw_txn_scheduler_start(worker, job);
+        return;
+    }
+    KW_ASSERT(!job->watches); /* EXEC has waited for the earlier requests */
+    struct kw_queued_txn *queued = kw_malloc(sizeof(*queued));
+    *queued = (struct kw_queued_txn){
+        .job = *job,
+        .worker = worker,
+        .slots = kw_calloc(program->key_count + 1, sizeof(*queued->slots)),
+        .slot_count = program->key_count,
+        .replicas = req->replicas,
+        .may_merge = !is_alone && !program->needs_hops && kw_txn_scheduler_can_lock(worker),
+        .only_reads = !program->writes && (!program->script_writes || job->expects_reads),
+        .follows_all = is_alone || job->may_publish,
+    };
+    for (size_t i = 0; i < program->key_count; i++) queued->slots[i] = program->keys[i]->slot;
+    req->txn = queued;
+    req->is_txn = true;
+    if (req->slot < 0 && program->key_count > 0) req->slot = (int16_t)queued->slots[0];
+    if (!kw_txn_program_may_write(program)) req->flags |= KW_REQF_READONLY;
+    *job = (struct kw_txn_job){0};
+    kw_dispatch_append(req->pipeline, req);
+    kw_dispatch_park(req, 0);
+}
+
+static bool may_start(const struct kw_txn_scheduler *scheduler, const struct kw_queued_txn *queued) {
+    const struct kw_worker *worker = scheduler->worker;
+    if (queued->follows_all && !queued->is_in_front) return false;
+    if (queued->only_reads && worker->pass.reading_txns >= MAX_READING_TXNS) return false;
+    if (queued->may_merge && !kw_txn_batch_has_room(scheduler, queued)) return false;
+    return kw_order_may_start(worker, queued->slots, queued->slot_count, queued->may_merge);
+}
+
+/* Returns true if the transaction has started. */
+static bool try_start(struct kw_txn_scheduler *scheduler, struct kw_request *req) {
+    struct kw_queued_txn *queued = req->txn;
+    const struct kw_queued_txn *previous = scheduler->pipelined.last;
+    if (previous && previous->job.client->pipeline != req->pipeline) {
+        kw_txn_batch_submit(scheduler);
+        previous = NULL;
+    }
+    queued->is_in_front = !req->active_prev || (queued->may_merge && previous && previous->is_in_front &&
+                                                previous->job.client == req->active_prev);
+    queued->is_started = may_start(scheduler, queued);
+    if (!queued->is_started)
+        req->start_us = kw_worker_now_us(scheduler->worker); /* its own time has not begun */
+    else if (queued->may_merge)
+        kw_txn_batch_add(scheduler, queued);
+    else
+        kw_txn_scheduler_start(scheduler->worker, &queued->job);
+    return queued->is_started;
+}
+
+void kw_txn_pass(struct kw_request *req) {
+    const struct kw_queued_txn *queued = req->txn;
+    struct kw_worker *worker = queued->worker;
+    bool is_merged = !queued->is_started && try_start(kw_txn_scheduler_of(worker), req) && queued->may_merge;
+    worker->pass.reading_txns += queued->is_started && queued->only_reads && !is_merged;
+    kw_order_note_txn(worker, req, queued->slots, queued->slot_count, is_merged);
+}
+
+void kw_txn_free_queued(struct kw_request *req) {
+    kw_txn_program_deinit(&req->txn->job.program);
+    kw_free(req->txn->slots);
+    kw_free(req->txn);
+}
