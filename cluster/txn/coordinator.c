@@ -631,6 +631,11 @@ void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other) {
     txn->progress_us = other->progress_us; /* the later arrival must not time out early */
 }
 
+void kw_txn_restart_timeout(struct kw_txn *txn, uint64_t now_us) {
+    KW_ASSERT(txn->summary.attempts == 0);
+    txn->progress_us = now_us;
+}
+
 static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_program *program,
                                     const struct kw_txn_options *options, const struct kw_txn_time *time,
                                     long long *deadline_ms) {

@@ -123,6 +123,9 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
 /* Appends the program of `other`, which is a later arrival. Both must be merged batches that have not started. */
 void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other);
 
+/* Makes the timeout of a transaction that has not started count from now. */
+void kw_txn_restart_timeout(struct kw_txn *txn, uint64_t now_us);
+
 struct kw_txn_id_fields {
     long long start_ms, deadline_ms; /* of the attempt, on the home node's wall clock */
     uint16_t home_slot;

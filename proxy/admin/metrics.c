@@ -19,7 +19,7 @@ static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snap
         {"keyway_requests_total", KW_COUNTER, stats->requests, "Commands completed."},
         {"keyway_error_replies_total", KW_COUNTER, stats->error_replies, "Error replies sent to clients."},
         {"keyway_requests_in_flight", KW_GAUGE, stats->inflight, "Commands received but not yet completed."},
-        {"keyway_requests_waiting", KW_GAUGE, stats->parked, "Commands queued in the proxy, for example during a failover."},
+        {"keyway_requests_waiting", KW_GAUGE, stats->parked, "Commands queued in the proxy, for example during a failover or a cross-slot transaction."},
         {"keyway_redirects_total", KW_COUNTER, stats->redirects, "MOVED and ASK redirects followed."},
         {"keyway_coalesced_reads_total", KW_COUNTER, stats->coalesced, "Reads that shared the reply to an identical read, and so never reached a node."},
         {"keyway_connected_clients", KW_GAUGE, stats->clients, "Open client connections."},

@@ -11,6 +11,19 @@
 #include "proxy/request/fan_out.h"
 #include "proxy/request/send.h"
 
+/*
+ * Adds a status reply to the one that is last in the queue, if any. Otherwise, each QUEUED behind a transaction would
+ * count as a request in flight.
+ */
+static bool extend_last_status(struct kw_pipeline *pipeline, const struct kw_str *reply) {
+    struct kw_request *last = pipeline->queue_tail;
+    if (!last || last->cmd || last->state != KW_REQ_DONE || last->reply_type != '+' || reply->data[0] != '+' ||
+        pipeline->cold || !kw_outq_copy_try(&last->reply, pipeline->worker->pool, reply->data, reply->len, 256))
+        return false;
+    pipeline->held_bytes += reply->len;
+    return true;
+}
+
 void kw_command_send_reply(struct kw_session *session, const struct kw_str *reply) {
     struct kw_worker *worker = session->worker;
     if (!reply->len || KW_UNLIKELY(session->pipeline.reply_off || session->pipeline.reply_skip)) return;
@@ -23,6 +36,7 @@ void kw_command_send_reply(struct kw_session *session, const struct kw_str *repl
         }
         return;
     }
+    if (extend_last_status(&session->pipeline, reply)) return;
     struct kw_request *req = kw_request_new(worker);
     req->flags |= KW_REQF_LOCAL;
     kw_request_enqueue(&session->pipeline, req);

@@ -168,6 +168,9 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
         if (!is_canceled && (starts || run == TAILQ_FIRST(&scheduler->queue))) take_claims(run, !starts);
         next = TAILQ_NEXT(run, queue_entry);
         if (!starts) continue;
+        /* A long queue that keeps moving is no reason to fail. */
+        if (run->timing.locking_since_us > scheduler->stalled_us)
+            kw_txn_restart_timeout(run->txn, kw_worker_now_us(scheduler->worker));
         dequeue(run);
         kw_txn_run_wake(run);
     }

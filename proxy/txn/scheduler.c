@@ -485,15 +485,22 @@ void kw_txn_scheduler_abandon(struct kw_worker *worker) {
     kw_worker_wake(worker);
 }
 
+/* A run that waits for one shard must not hold back the clients that need only others. */
+static void check_stall(struct kw_txn_run *run) {
+    uint64_t now_us = kw_worker_now_us(run->scheduler->worker), age_us = run->start_us ? now_us - run->start_us : 0;
+    if (age_us < KW_UNRESPONSIVE_US) return;
+    if (run->batch.count > 1 && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
+    kw_txn_queue_leave_home(run);
+    if (age_us < QUEUE_STALL_US || !run->claims.len) return;
+    run->scheduler->stalled_us = now_us;
+    kw_txn_queue_leave(run);
+}
+
 void kw_txn_scheduler_tick(struct kw_worker *worker) {
     bool sweeps = worker->index == 0 && worker->server->meta_sync && !worker->draining && !worker->stopping;
     if (sweeps) kw_txn_recovery_sweep(kw_txn_scheduler_of(worker));
     if (!worker->txn) return;
-    for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
-        uint64_t age_us = run->start_us ? kw_worker_now_us(worker) - run->start_us : 0;
-        if (age_us > QUEUE_STALL_US) kw_txn_queue_leave(run);
-        if (age_us > KW_UNRESPONSIVE_US && run->batch.first && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
-    }
+    for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) check_stall(run);
     check_long_scripts(worker);
     kw_txn_waits_tick(worker->txn);
     if (kw_txn_scheduler_has_work(worker)) kw_worker_wake(worker);

@@ -112,6 +112,7 @@ struct kw_txn_scheduler {
     /* key_queue.c */
     TAILQ_HEAD(, kw_txn_run) queue; /* the runs that wait for keys, oldest first */
     struct kw_table claims;         /* owned; by the hash of a key */
+    uint64_t stalled_us;            /* when a run last had to give up its turn */
     bool queue_due;                 /* one of them may be able to start */
 
     /* group_commit.c */

@@ -1,0 +1,305 @@
+"""Transactions on a shared key, and on one connection, run together without affecting each other."""
+
+import itertools
+import select
+
+import pytest
+
+import harness
+from harness import wait_until
+from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, FaultTest, has_record, multi, send
+
+LIMITER = """
+local counts = {}
+for i = 1, 2 do
+  counts[i] = redis.call('INCR', KEYS[i])
+  if counts[i] == 1 then redis.call('PEXPIRE', KEYS[i], ARGV[1]) end
+end
+return counts
+"""
+# SPOP cannot run on a copy, because the key's own shard would pop another member.
+POP_AFTER_COUNTING = "return {redis.call('SADD', KEYS[1], 'm'), redis.call('INCR', KEYS[2]), redis.call('SPOP', KEYS[1])}"
+HOUR_MS = 3600000
+
+
+class ContentionTest(FaultTest):
+    """The shared key is on the home shard, and comes last in each transaction."""
+
+    def setUp(self):
+        super().setUp()
+        self.other = self.cluster.primary_of(OTHER)
+        self.replicas[self.other] = self.cluster.replicas_of(self.other)[0]
+        self.addCleanup(self.thaw, self.other)
+        self.board = self.cluster.key(HOME, "board")
+        self.numbers = itertools.count(1)
+
+    def user(self, shard=PARTICIPANT):
+        number = next(self.numbers)
+        return self.cluster.key(shard, "user%d" % number, number % 50)
+
+    def score(self, user):
+        return multi(("INCR", user), ("ZINCRBY", self.board, 1, user))
+
+    def stat(self, name, proxy=None):
+        return int((proxy or self.proxy).info("keyway")[name])
+
+    def heat(self, commands_of, proxy=None):
+        """Makes the shared key contended for about as long as a test takes."""
+        clients = [(proxy or self.proxy).client() for _ in range(32)]
+        for _ in range(16):
+            self.assertNoErrors([reply() for reply in [send(client, commands_of(self.user())) for client in clients]])
+        for client in clients:
+            client.close()
+        self.balances()
+
+    def queue_up(self, *transactions, proxy=None):
+        """Returns a function for each transaction's reply. All wait for one batch, which is held until thaw(self.home)."""
+        proxy = proxy or self.proxy
+        self.heat(self.score, proxy)
+        clients = [proxy.client() for _ in range(len(transactions) + 1)]
+        for client in clients:
+            self.addCleanup(client.close)
+        self.freeze(self.home)
+        send(clients.pop(), self.score(self.user()))
+        wait_until(lambda: has_record(self.home), what="the first batch to commit")
+        replies = [send(client, commands) for client, commands in zip(clients, transactions)]
+        wait_until(lambda: self.stat("requests_waiting", proxy) == len(transactions) + 1, what="the others to queue up")
+        return replies
+
+
+class SharedKey(ContentionTest):
+    @classmethod
+    def ready_proxy(cls, **directives):
+        return super().ready_proxy(**{"workers": 3, **directives})
+
+    @pytest.mark.core
+    def test_shared_key_is_not_locked(self):
+        user = self.user()
+        self.heat(self.score)
+        self.freeze(self.home)
+        reply = send(self.client(), self.score(user))
+        wait_until(lambda: has_record(self.home), what="the commit point")
+        self.assertEqual(self.c("ZSCORE", self.board, user), b"1")
+        self.thaw(self.home)
+        self.assertEqual(reply(), [1, b"1"])
+
+    @pytest.mark.core
+    @pytest.mark.asan
+    @pytest.mark.tsan
+    def test_clients_of_all_workers_share_a_batch_but_not_their_errors(self):
+        wrong_type, users = self.user(), [self.user(shard) for shard in (PARTICIPANT, OTHER) * 4]
+        self.c.ok("SADD", wrong_type, "m")
+        failing, *replies = self.queue_up(*map(self.score, [wrong_type, *users]))
+        merged, steps = self.stat("cross_slot_merged"), self.other.calls("kw.step")
+        self.thaw(self.home)
+        self.assertError(failing()[0], "WRONGTYPE")
+        self.assertEqual([reply() for reply in replies], [[1, b"1"]] * len(users))
+        if self.stat("cross_slot_retries") == 0:  # on a busy host, a batch can be split
+            self.assertEqual((self.stat("cross_slot_merged") - merged, self.other.calls("kw.step") - steps), (9, 2))
+
+    def test_full_shard_fails_only_its_own_clients(self):
+        full, freeing, healthy = self.user(OTHER), self.user(OTHER), self.user()
+        self.c.ok("SET", freeing, 1)
+        replies = self.queue_up(self.score(full), multi(("DEL", freeing), ("ZREM", self.board, "x")), self.score(healthy))
+        self.addCleanup(self.other, "CONFIG", "SET", "maxmemory", 0)
+        self.other("CONFIG", "SET", "maxmemory", 1)
+        self.thaw(self.home)
+        self.assertIn("OOM", str(replies[0]()))
+        self.assertEqual([replies[1](), replies[2]()], [[1, 0], [1, b"1"]])
+        self.assertIsNone(self.c("ZSCORE", self.board, full))
+
+    def test_stalled_shard_delays_only_its_own_clients(self):
+        for stalled in (self.other, self.replicas[self.other]):
+            with self.subTest(is_primary=stalled is self.other):
+                delayed, healthy = self.queue_up(self.score(self.user(OTHER)), self.score(self.user()))
+                stalled.freeze()
+                try:
+                    self.thaw(self.home)
+                    self.assertEqual(healthy(), [1, b"1"])
+                    self.assertEqual(self.c.pipeline(self.score(self.user()))[-1], [1, b"1"])
+                finally:
+                    stalled.thaw()
+                self.assertEqual(delayed(), [1, b"1"])
+
+    def test_denied_command_fails_alone(self):
+        self.c.ok("ACL", "SETUSER", "scorer", "on", ">secret", "~*", "+@all")
+        self.addCleanup(self.c, "ACL", "DELUSER", "scorer")
+        restricted, user = self.client(), self.user()
+        restricted.ok("AUTH", "scorer", "secret")
+        restricted.pipeline(self.score(user)[:-1])
+        self.c.ok("ACL", "SETUSER", "scorer", "-incr")
+        (allowed,) = self.queue_up(self.score(self.user()))
+        denied = send(restricted, [("EXEC",)])
+        self.thaw(self.home)
+        self.assertEqual(allowed(), [1, b"1"])
+        self.assertIn("NOPERM", str(denied()[0]))
+        self.assertIsNone(self.c("GET", user))
+
+    @pytest.mark.asan
+    def test_clients_disconnect_while_queued(self):
+        users = [self.user() for _ in range(4)]
+        (reply,) = self.queue_up(self.score(self.user()))
+        for user in users:
+            with self.proxy.client() as client:
+                send(client, self.score(user) + [("EVAL", LIMITER, 2, user, self.a, HOUR_MS)] * 2)
+                wait_until(lambda: self.stat("requests_waiting") == 5, what="the client's transactions to queue up")
+                client.reset()
+            wait_until(lambda: self.stat("requests_waiting") == 2, what="the proxy to drop the client")
+        self.thaw(self.home)
+        self.assertEqual(reply(), [1, b"1"])
+        wait_until(lambda: self.c("MGET", *users) == [b"1"] * 4, what="the started transactions to finish")
+        self.assertEqual([self.c("ZSCORE", self.board, user) for user in users], [b"1"] * 4)
+
+    @pytest.mark.slow
+    def test_large_pipelines_on_shared_keys_do_not_time_out(self):
+        proxy = self.ready_proxy(**{"request-timeout": 5000})
+        self.addCleanup(proxy.stop)
+
+        def run(number):
+            with proxy.client(timeout=60) as client:
+                for turn in range(3):
+                    keys = ["k:%d" % ((number * 7919 + turn * 104729 + i * 101) % 100000) for i in range(1000)]
+                    self.assertEqual(client.pipeline(multi(*[("SET", key, "v") for key in keys]))[-1], [b"OK"] * 1000)
+
+        for worker in [harness.Worker(run, number) for number in range(50)]:
+            worker.finish(120)
+        self.c.ok("FLUSHALL")
+
+
+class OneConnection(ContentionTest):
+    def hold(self, *commands):
+        """Sends a transfer, which is held after its commit point, and then the commands. Returns the client."""
+        client = self.client()
+        self.freeze(self.home)
+        send(client, self.transfers["MULTI"] + list(commands))
+        wait_until(lambda: has_record(self.home), what="the commit point")
+        self.assertEqual(client.read_n(3), [b"OK", b"QUEUED", b"QUEUED"])
+        return client
+
+    @pytest.mark.core
+    def test_only_commands_for_its_slots_wait(self):
+        unrelated = self.cluster.key(OTHER, "unrelated")
+        client = self.hold(("INCR", self.a), ("INCR", unrelated), ("GET", self.b))
+        wait_until(lambda: self.c("GET", unrelated) == b"1", what="the unrelated command to run")
+        self.assertEqual(self.c("GET", self.a), b"70")
+        self.thaw(self.home)
+        self.assertEqual(client.read_n(4), [[70, 130], 71, 1, b"130"])
+
+    def test_messages_wait(self):
+        subscriber, marker = self.client(), self.cluster.key(OTHER, "marker", 1)
+        subscriber.ok("SUBSCRIBE", "news")
+        keys = [self.cluster.key(shard, "unrelated", 2) for shard in (OTHER, PARTICIPANT)]
+        publishers = {
+            "PUBLISH": [("PUBLISH", "news", "x")],
+            "MULTI in one slot": multi(("DEL", keys[0]), ("PUBLISH", "news", "x")),
+            "script in one slot": [("EVAL", "redis.call('PUBLISH', 'news', 'x')", 1, keys[0])],
+            "cross-slot script": [("EVAL", "redis.call('PUBLISH', 'news', 'x')", 2, *keys)],
+            "cross-slot MULTI": [("GET", self.a), *multi(*[("DEL", key) for key in keys], ("PUBLISH", "news", "x"))],
+        }
+        for kind, commands in publishers.items():
+            with self.subTest(kind):
+                self.reset()
+                client = self.hold(*commands, ("SET", marker, 1))
+                wait_until(lambda: self.c("GET", marker), what="the later command to run")
+                self.c.ok("PUBLISH", "news", "first")
+                self.assertEqual(subscriber.read()[2], b"first")
+                self.thaw(self.home)
+                self.assertEqual(subscriber.read()[2], b"x")
+                self.assertNoErrors(client.read_n(len(commands) + 2))
+
+    @pytest.mark.core
+    def test_pipelined_transactions_share_a_commit_in_order(self):
+        merged = self.stat("cross_slot_merged")
+        replies = self.c.pipeline(self.transfers["MULTI"] * 20 + [("GET", self.b)] + self.transfers["MULTI"])
+        self.assertEqual(replies[3:80:4], [[100 - 30 * n, 100 + 30 * n] for n in range(1, 21)])
+        self.assertEqual((replies[80], replies[-1]), (b"700", [-530, 730]))
+        self.assertEqual(self.stat("cross_slot_merged") - merged, 20)
+
+    def test_member_does_not_wait_for_another_members_shard(self):
+        client = self.hold(*multi(("INCR", self.a), ("INCR", self.user(OTHER))))
+        self.freeze(self.other)
+        self.thaw(self.home)
+        self.assertEqual(client.read_n(4), [[70, 130], b"OK", b"QUEUED", b"QUEUED"])
+        self.assertFalse(select.select([client.sock], [], [], 0)[0])
+        self.thaw(self.other)
+        self.assertEqual(client.read(), [71, 1])
+
+    @pytest.mark.core
+    def test_proxy_dies_in_a_merged_batch(self):
+        users = [self.user(shard) for shard in (PARTICIPANT, OTHER) * 5]
+        commands = [command for user in users for command in multi(("DECR", self.a), ("INCR", user))]
+        self.hold_after_commit(commands, self.coordinator_client())
+        self.kill_coordinator()
+        self.thaw(self.home)
+        self.assertEqual((self.balances(), self.c("MGET", *users)), ([90, 100], [b"1"] * 10))
+
+    def test_time_behind_a_transaction_does_not_count(self):
+        """Each transaction takes all of request-timeout, because its commit point is not replicated."""
+        client = self.coordinator_client(**{"request-timeout": 1000})
+        self.freeze(self.home)
+        replies = client.pipeline([step for _ in range(3) for step in (*multi(("INCR", self.a), ("INCR", self.user())), ("STRLEN", self.a))])
+        self.assertEqual(replies[4::5], [3] * 3)
+        self.thaw(self.home)
+        self.balances()
+
+
+class SharedKeyInScripts(ContentionTest):
+    def limit(self, user, ttl_ms=HOUR_MS, script=LIMITER):
+        return [("EVAL", script, 2, user, self.board, ttl_ms)]
+
+    def hold_limiter(self, user, client=None, ttl_ms=HOUR_MS):
+        self.freeze(self.home)
+        reply = send(client or self.client(), self.limit(user, ttl_ms))
+        wait_until(lambda: has_record(self.home), what="the commit point")
+        return reply
+
+    @pytest.mark.core
+    @pytest.mark.asan
+    def test_shared_key_is_not_locked(self):
+        user = self.user()
+        self.heat(self.limit)
+        reply = self.hold_limiter(user)
+        self.assertEqual((self.c("GET", self.board), self.participant("EVAL", PEEK, 0, user)), (b"513", None))
+        self.thaw(self.home)
+        self.assertEqual(reply(), [1, 513])
+        self.assertEqual(self.c("GET", user), b"1")
+        self.assertGreater(self.c("PTTL", user), HOUR_MS / 2)
+
+    def test_key_keeps_its_expiry_time(self):
+        user = self.user()
+        self.heat(self.limit)
+        self.c.ok("SET", user, 5, "PXAT", 2**42)
+        self.assertEqual(self.c.pipeline(self.limit(user))[-1], [6, 513])
+        self.assertEqual((self.c("GET", user), self.c("PEXPIRETIME", user)), (b"6", 2**42))
+
+    def test_key_that_expires_before_its_write_is_not_created_again(self):
+        """It would have no expiry time, so the user would be limited forever."""
+        user, clock = self.user(), self.user()
+        self.heat(self.limit)
+        self.c.pipeline([("SET", user, 5, "PX", 1000), ("SET", clock, 1, "PX", 1000)])
+        reply = self.hold_limiter(user)
+        wait_until(lambda: self.participant("GET", clock) is None, what="the expiry time to pass")
+        self.thaw(self.home)
+        self.assertEqual(reply(), [6, 513])
+        wait_until(lambda: self.c("EXISTS", user) == 0, what="the key to expire")
+
+    def test_proxy_dies_before_the_deferred_writes(self):
+        user, client = self.user(), self.coordinator_client()
+        self.heat(self.limit, self.coordinator)
+        self.hold_limiter(user, client)
+        self.kill_coordinator()
+        self.thaw(self.home)
+        self.balances()
+        self.assertEqual(self.c("MGET", user, self.board), [b"1", b"513"])
+        self.assertGreater(self.c("PTTL", user), 0)
+
+    def test_scripts_that_cannot_finish_on_copies(self):
+        self.heat(self.limit)
+        self.assertEqual(self.c.pipeline(self.limit(self.user(), script=POP_AFTER_COUNTING))[-1], [1, 513, b"m"])
+        large = self.user()
+        self.c.ok("SADD", large, *["member%d" % n for n in range(1000)])
+        dumps = self.participant.calls("dump")
+        script = "return {redis.call('SADD', KEYS[1], 'm'), redis.call('INCR', KEYS[2]), redis.call('SCARD', KEYS[1])}"
+        self.assertEqual(self.c.pipeline(self.limit(large, script=script))[-1], [1, 514, 1001])
+        self.assertEqual(self.participant.calls("dump"), dumps)
+        self.balances()
