@@ -560,7 +560,7 @@ static bool dump_batch(rm_context *context, const move_limits *limits, kw_buffer
     return true;
 }
 
-/* meta/families/round.c reads these fields. Without `limits`, there is no batch. */
+/* meta/families/move_connections.c reads these fields. Without `limits`, there is no batch. */
 static int reply_with_progress(rm_context *context, kw_arena *arena, kw_text sizes, const move_limits *limits) {
     kw_buffer batch = {.arena = arena};
     bool busy = (state.phase == DRAINING || state.phase == FROZEN) && is_busy(context, arena);

@@ -29,7 +29,7 @@
 #include "proxy/request/coalesce.h"
 #include "proxy/request/route.h"
 #include "proxy/request/send.h"
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/request/undelivered_pops.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/restart/lanes.h"

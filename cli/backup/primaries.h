@@ -63,7 +63,7 @@ bool kw_backup_ask(struct kw_backup_shards *shards, const char *command);
  */
 const char *kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key);
 
-/* ---- Forking all primaries at one point in time, while their writes are paused (pause.c) */
+/* ---- Forking all primaries at one point in time, while their writes are paused (consistent_snapshot.c) */
 
 struct kw_backup_pause {
     bool between_transactions; /* choose a point at which no cross-slot transaction is in progress */

@@ -107,7 +107,7 @@ static bool reload_mapping(struct kw_import_job *job) {
 
 /* ---- The cutover */
 
-/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/pause.c). */
+/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/consistent_snapshot.c). */
 static void reserve_nodes(const struct kw_import_job *job, unsigned ms) {
     for (unsigned i = 0; i < job->count; i++)
         freeReplyObject(kw_cli_link_command(job->sources[i].source, "KW.RESERVE NODE 2 %u", ms));

@@ -372,7 +372,7 @@ void kw_import_copy_changes(struct kw_import *import);
 /* Returns true if every write that was made before the last phase finished has been sent to the target. */
 bool kw_import_is_in_sync(struct kw_import *import);
 
-/* ---- Replication stream (replication.c). No connection to a source may have replies pending. */
+/* ---- Replication stream (psync_stream.c). No connection to a source may have replies pending. */
 
 /* Resumes the stream. If the offset is gone, starts from the current one and sets `needs_rescan`. False on failure. */
 bool kw_import_feed_open(struct kw_import *import);
@@ -386,10 +386,10 @@ void kw_import_feed_acknowledge(struct kw_import *import);
 bool kw_import_take_offset(struct kw_import *import, redisReply *info);
 bool kw_import_read_offset(struct kw_import *import); /* sends that command first */
 
-/* Replays a command of the stream, or queues the keys that it changes (replay.c). Each argument ends with a NUL. */
+/* Replays a command of the stream, or queues the keys that it changes (replay_changes.c). Each argument ends with a NUL. */
 void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc);
 
-/* ---- Copying (copy.c) */
+/* ---- Copying (copy_keys.c) */
 
 /* Copies up to KW_IMPORT_PAGE borrowed keys and tracks them. Queues those that fail temporarily. */
 void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count);

@@ -30,7 +30,7 @@
 #include "cli/lib/args.h"
 #include "cli/lib/dry_run.h"
 #include "cli/lib/report.h"
-#include "cli/manage/library.h"
+#include "cli/manage/bundled_functions.h"
 #include "cli/manage/node_config.h"
 #include "cluster/redis_reply.h"
 

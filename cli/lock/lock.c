@@ -23,7 +23,7 @@
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/lock/watchdog.h"
+#include "cli/lock/child_watchdog.h"
 #include "cluster/redis_reply.h"
 
 /* ---- run */

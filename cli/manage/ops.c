@@ -6,7 +6,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/manage/migration.h"
+#include "cli/manage/migration_progress.h"
 #include "cluster/redis_reply.h"
 
 /* Prints the maintenance steps that the leader keeps retrying. They have no operation record. */

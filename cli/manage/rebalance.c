@@ -14,8 +14,8 @@
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/url.h"
-#include "cli/manage/migration.h"
-#include "cluster/migration/rebalance.h"
+#include "cli/manage/migration_progress.h"
+#include "cluster/migration/rebalance_planner.h"
 #include "cluster/redis_reply.h"
 #include "lua/scripts/embedded.h"
 

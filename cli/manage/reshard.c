@@ -1,7 +1,7 @@
 /* `keyway-cli reshard`: migrates slots from one shard to another. */
 #include "cli/command/command.h"
 #include "cli/lib/report.h"
-#include "cli/manage/migration.h"
+#include "cli/manage/migration_progress.h"
 #include "cluster/redis_reply.h"
 
 static struct { const char *slots, *only, *from, *to; } request;

@@ -9,7 +9,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/manage/migration.h"
+#include "cli/manage/migration_progress.h"
 #include "cli/manage/node.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"

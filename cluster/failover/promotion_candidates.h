@@ -1,7 +1,7 @@
-/* Judges the replicas of a shard for plan.c and restarted_primary.c. Private to this directory. No I/O; thread-safe. */
+/* Judges the replicas of a shard for step_planner.c and restarted_primary.c. Private to this directory. No I/O; thread-safe. */
 #pragma once
 
-#include "cluster/failover/plan.h"
+#include "cluster/failover/step_planner.h"
 
 static inline bool is_primary(const struct kw_failover_input *input, unsigned index) {
     const struct kw_failover_node *node = &input->nodes[index];

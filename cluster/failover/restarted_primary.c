@@ -1,5 +1,5 @@
 /* Decides whether a primary that has restarted may serve again, or must wait for a replica or be replaced by one. */
-#include "cluster/failover/plan.h"
+#include "cluster/failover/step_planner.h"
 #include "cluster/failover/promotion_candidates.h"
 #include "cluster/failover/witness.h"
 

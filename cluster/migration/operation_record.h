@@ -111,7 +111,7 @@ void kw_migration_op_normalize(struct kw_migration_op *op);
 void kw_migration_op_deinit(struct kw_migration_op *op);
 void kw_migration_op_copy(struct kw_migration_op *to, const struct kw_migration_op *from);
 
-/* Formats the key name of a window's spare (meta/migration/key_batches.c). */
+/* Formats the key name of a window's spare (meta/migration/copy_key_batches.c). */
 void kw_migration_spare_key(char out[KW_MIGRATION_SPARE_SIZE], unsigned first_slot);
 
 void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op);

@@ -1,6 +1,6 @@
 /*
  * Failover. Every metadata node monitors the Redis nodes and votes. The leader executes the steps that
- * cluster/failover/plan.h chooses, one at a time, and records them so that a new leader can resume. Redis Cluster's own
+ * cluster/failover/step_planner.h chooses, one at a time, and records them so that a new leader can resume. Redis Cluster's own
  * elections are disabled (meta/maintenance/).
  *
  * Loop thread only.
@@ -124,7 +124,7 @@ const char *kw_failover_check_rebuild(const struct kw_failover *failover, const 
  */
 void kw_failover_rebuild(struct kw_failover *failover, const char *id, kw_failover_done *done, void *ctx);
 
-/* Returns the nth message about writes lost in failovers, or NULL. See lost_writes.h. */
+/* Returns the nth message about writes lost in failovers, or NULL. See measure_lost_writes.h. */
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
 
 /* Returns this node's view of a Redis node, or NULL. Valid for this loop iteration. */

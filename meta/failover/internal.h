@@ -4,9 +4,9 @@
 #include <sys/queue.h>
 
 #include "cluster/failover/in_sync_rules.h"
-#include "cluster/failover/plan.h"
+#include "cluster/failover/step_planner.h"
 #include "meta/failover/failover.h"
-#include "meta/failover/lost_writes.h"
+#include "meta/failover/measure_lost_writes.h"
 #include "meta/failover/vote_sender.h"
 #include "meta/failover/votes.h"
 #include "meta/leader/task.h"
@@ -138,7 +138,7 @@ bool kw_failover_has_restarted(const struct kw_failover *failover, unsigned inde
 
 /* ---- Redis nodes */
 
-/* Turns replaced primaries that have returned into replicas (old_primary.c). */
+/* Turns replaced primaries that have returned into replicas (rejoin_old_primary.c). */
 void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now);
 /* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe
  * (replica_rebuild.c). */
@@ -146,7 +146,7 @@ void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, 
 /* Starts a failback if one is due (failback.c). Call it several times per second, on every metadata node. */
 void kw_failback_tick(struct kw_failover *failover);
 
-/* ---- in-sync sets and leases (failover/in_sync.c) */
+/* ---- in-sync sets and leases (failover/in_sync_updates.c) */
 
 /* Requests the INFO that the review needs. Call it four times per second. */
 void kw_failover_poll_replication(struct kw_failover *failover);

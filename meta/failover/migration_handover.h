@@ -1,5 +1,5 @@
 /*
- * Coordinates a failover with a slot migration in the same shard. The promotion script (meta/failover/steps.c)
+ * Coordinates a failover with a slot migration in the same shard. The promotion script (meta/failover/promotion_steps.c)
  * passes the migrating slots to the new primary atomically.
  */
 #pragma once

@@ -5,7 +5,7 @@
 
 #include "cluster/keyspace/family.h"
 #include "meta/families/move.h"
-#include "meta/families/round.h"
+#include "meta/families/move_connections.h"
 
 enum { KW_MOVER_RETRY_MS = 20 };
 

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/migration/rebalance.h"
+#include "cluster/migration/rebalance_planner.h"
 #include "cluster/nodes/server_module.h"
 #include "meta/api/call.h"
 #include "meta/failover/failover.h"
@@ -255,7 +255,7 @@ static bool parse_slot_ranges(struct kw_api_call *call, struct plan *plan, const
     return true;
 }
 
-/* Rejects a plan in which a shard is both a source and a target (see cluster/migration/rebalance.h). */
+/* Rejects a plan in which a shard is both a source and a target (see cluster/migration/rebalance_planner.h). */
 static bool check_direction(struct kw_api_call *call, const struct kw_migration_op *op) {
     for (unsigned i = 0; i < op->transfer_count; i++) {
         for (unsigned j = 0; j < op->transfer_count; j++) {

@@ -3,13 +3,13 @@
 
 #include <hiredis/hiredis.h>
 
-#include "cluster/migration/plan.h"
+#include "cluster/migration/step_planner.h"
 #include "lua/scripts/embedded.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
 #include "meta/leader/node_command.h"
 #include "meta/leader/task.h"
-#include "meta/migration/atomic.h"
+#include "meta/migration/server_atomic_migration.h"
 #include "meta/migration/migrator.h"
 #include "meta/migration/slot_colocation.h"
 #include "raft/node.h"
@@ -37,7 +37,7 @@ struct kw_migration_stall {
  */
 enum { KW_MIGRATION_BATCH_PARTS = 4 };
 
-/* What SEND keeps between batches (key_batches.c). */
+/* What SEND keeps between batches (copy_key_batches.c). */
 struct kw_migration_sending {
     unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
     unsigned max_slots;     /* per SEND; 0 before the first */
@@ -207,12 +207,12 @@ struct kw_topo_view *kw_migration_parse_view(const redisReply *reply);
 
 /* MEASURE (window_selection.c). */
 void kw_migration_measure(struct kw_migration *mig);
-/* LOCK, SEND and UNLOCK, and their preparation during BEGIN (key_batches.c). */
+/* LOCK, SEND and UNLOCK, and their preparation during BEGIN (copy_key_batches.c). */
 void kw_migration_lock_batch(struct kw_migration *mig);
 void kw_migration_send_keys(struct kw_migration *mig);
 void kw_migration_unlock_batch(struct kw_migration *mig);
 void kw_migration_prepare_sending(struct kw_migration *mig);
-/* Ends the hold on the target's notifications that a failed batch has left, if there is one (key_batches.c). */
+/* Ends the hold on the target's notifications that a failed batch has left, if there is one (copy_key_batches.c). */
 void kw_migration_release_failed_batch(struct kw_migration *mig);
 /* BEGIN and ACCEPT (repair.c). */
 void kw_migration_begin_window(struct kw_migration *mig);

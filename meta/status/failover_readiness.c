@@ -2,7 +2,7 @@
 #include "meta/status/failover_readiness.h"
 
 #include "base/alloc.h"
-#include "cluster/failover/plan.h"
+#include "cluster/failover/step_planner.h"
 #include "meta/failover/failover.h"
 #include "meta/history/commands.h"
 #include "meta/history/state/history.h"

@@ -28,7 +28,7 @@ void kw_api_node_problems(const struct kw_api *api, enum kw_node_problem first, 
 /* Appends a message for each feature that is disabled because a node denies a command. */
 void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list);
 
-/* ---- site.c */
+/* ---- status_page.c */
 /* Opens `metrics-port` (base/status/site.h), which is closed with the API. Returns as kw_site_open does. */
 int kw_api_open_site(struct kw_api *api, char *why, size_t why_size);
 

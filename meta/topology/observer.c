@@ -84,7 +84,7 @@ const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_
 
 /*
  * A replaced primary that returns reports its old role, and any epoch if it has dropped its slots. Keep it as the
- * replica that the map records. old_primary.c enforces that role.
+ * replica that the map records. rejoin_old_primary.c enforces that role.
  *
  * Other nodes may also list migrating slots under it that its successor did not claim. The migration assigns those, and
  * would wait forever if they formed a shard of their own. Its old claim even wins on a primary that has dropped its

@@ -1,7 +1,7 @@
 /*
  * Records where the replication stream stood when a primary last stalled, and when that stall ended. The server sends
  * replies only between iterations of its event loop, so no later write was acknowledged before the end of the stall.
- * The metadata leader needs this to tell lost writes from unacknowledged ones (meta/failover/lost_writes.c).
+ * The metadata leader needs this to tell lost writes from unacknowledged ones (meta/failover/measure_lost_writes.c).
  */
 #include "module/lease/stall.h"
 

@@ -36,7 +36,7 @@ bool kw_rate_limit_allows_stream(struct kw_session *session);
 /* Counts a login that max-connections has denied, and writes `error`. */
 void kw_connection_limit_reject(struct kw_session *session, const struct kw_user *user, struct kw_str *error);
 
-/* ---- auth.c */
+/* ---- auth_command.c */
 
 /*
  * Logs in an unauthenticated client if the default user needs no password. Otherwise, returns false and writes `error`.

@@ -1,6 +1,6 @@
 /*
  * Enforces a user's rate limits and quotas (cluster/acl/quota.h) with the LIMIT error, which is specific to Keyway.
- * session/login.c counts the requests, bytes and connections.
+ * session/authenticate.c counts the requests, bytes and connections.
  */
 #include "proxy/acl/access.h"
 

@@ -2,7 +2,7 @@
  * Writes the proxy's Prometheus metrics. Label cardinality is bounded: no label holds a key, client or user. Commands,
  * nodes and workers depend on the deployment, and KW_STATS_ERRORS_MAX caps the error codes that scripts can invent.
  */
-#include "proxy/admin/snapshot.h"
+#include "proxy/admin/collect_stats.h"
 
 #include <string.h>
 

@@ -65,7 +65,7 @@ enum kw_request_flag {
     KW_REQF_EVALSHA = 1 << 18,     /* it calls a script by digest, or is a transaction with scripts */
     KW_REQF_ABANDONED = 1 << 19,   /* its client disconnected while blocked; see request/blocking_cancel.h */
     KW_REQF_IN_DOUBT = 1 << 20,    /* in doubt: the link failed after it was sent */
-    KW_REQF_ADMIN = 1 << 21,       /* uses a link of the admin user; see upstream/login.h */
+    KW_REQF_ADMIN = 1 << 21,       /* uses a link of the admin user; see upstream/node_login.h */
     KW_REQF_RUN = 1 << 22,         /* valid for one node process only; see upstream/node_history.h */
     KW_REQF_WATCH = 1 << 23,       /* WATCH or its EXEC; uses the watching link */
     KW_REQF_PUBLISH = 1 << 24,     /* its reply counts subscribers: see count_replies.h */

@@ -10,7 +10,7 @@
 /* How PUBLISH reaches the subscribers: see pubsub/channel_routing.c. */
 enum kw_channel_mode { KW_CHANNELS_BROADCAST, KW_CHANNELS_SPREAD, KW_CHANNELS_UNKNOWN };
 
-/* The routing table: the latest topology, corrected by redirects. request/slot_map.c maintains it. */
+/* The routing table: the latest topology, corrected by redirects. request/routing_table.c maintains it. */
 struct kw_routes {
     uint64_t topology_us;        /* when the topology arrived */
     struct kw_node **node_table; /* owned array, by node->index; NULL marks a free row. Row 0 is never used */

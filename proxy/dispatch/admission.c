@@ -107,7 +107,7 @@ static KW_NOINLINE void reject_syntax(struct kw_session *session, const struct k
 /*
  * Unlike NOAUTH, LOADING and LIMIT pass by themselves, and the next command may then run. Some clients ignore an error
  * from the SELECT that they send when they connect, and would use database 0. SELECT therefore runs now, and the login
- * checks the user's permission for it (proxy/session/login.c).
+ * checks the user's permission for it (proxy/session/authenticate.c).
  */
 static bool may_precede_login(const struct kw_session *session, const struct kw_command *cmd,
                               const struct kw_str *error) {

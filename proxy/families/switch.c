@@ -17,7 +17,7 @@
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/upstream.h"
 
 enum { KEPT_MS = 60 * 1000, POLL_US = 1000 * 1000, RESUBSCRIBE_MS = 1000 };

@@ -1,4 +1,4 @@
-/* Private state shared by pubsub.c (clients), topic.c, channel_routing.c and owner_change.c (placement), and feed.c
+/* Private state shared by pubsub.c (clients), topic.c, channel_routing.c and owner_change.c (placement), and node_subscriptions.c
  * (connections). */
 #pragma once
 
@@ -165,7 +165,7 @@ void kw_topic_confirmed(struct kw_topic *topic, const struct kw_feed *feed, uint
 void kw_topic_source_ended(struct kw_topic *topic, const struct kw_feed *feed);
 void kw_topic_source_lost(struct kw_topic *topic, const struct kw_feed *feed);
 
-/* ---- feed.c */
+/* ---- node_subscriptions.c */
 /* The names of the commands and pushes for each kind of topic. */
 extern const struct kw_topic_verbs { const char *subscribe, *unsubscribe, *message; } kw_topic_verbs[KW_TOPIC_KINDS];
 /* Returns the node's feed, and creates it if necessary. Returns NULL if the node is unreachable. */

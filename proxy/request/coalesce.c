@@ -15,7 +15,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/route.h"
 #include "proxy/request/send.h"
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/upstream.h"
 

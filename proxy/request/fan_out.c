@@ -1,5 +1,5 @@
 /*
- * Splits commands by slot, or broadcasts them. merge.c merges the replies. Each part is a separate request in
+ * Splits commands by slot, or broadcasts them. merge_replies.c merges the replies. Each part is a separate request in
  * pipeline->active, and is ordered and redirected independently. Parts for one node still share a single write.
  */
 #include "proxy/request/fan_out.h"

@@ -16,7 +16,7 @@
 #include "proxy/request/blocking_order.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/route.h"
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"

@@ -9,7 +9,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 
 static bool stamped(const struct kw_worker *worker, int slot) {
     return worker->pass.stamp[slot] == worker->pass.generation;

@@ -14,7 +14,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/lock_retry.h"
-#include "proxy/request/redirect.h"
+#include "proxy/request/redirects_and_retries.h"
 #include "proxy/request/route.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"

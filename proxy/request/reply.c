@@ -25,7 +25,7 @@
 #include "proxy/request/lock_retry.h"
 #include "proxy/request/order.h"
 #include "proxy/request/private_link.h"
-#include "proxy/request/redirect.h"
+#include "proxy/request/redirects_and_retries.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/route.h"
 #include "proxy/request/wait_queue.h"

@@ -1,5 +1,5 @@
 /*
- * Explains which command a script called that the restricted user (upstream/login.h) may not run.
+ * Explains which command a script called that the restricted user (upstream/node_login.h) may not run.
  *
  * Valkey and newer Redis name it: "... to run the 'cluster|reset' command script: <sha1>, on @user_script:3." Redis 7.0
  * reports only the script and line, so the first denied call on that line is used.
@@ -15,7 +15,7 @@
 #include "lua/rewrite/acl_preamble.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/redirect.h"
+#include "proxy/request/redirects_and_retries.h"
 
 enum { LINE_BYTES = 512 };
 

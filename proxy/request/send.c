@@ -24,7 +24,7 @@
 #include "proxy/request/order.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/route.h"
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_load.h"
 #include "proxy/upstream/upstream.h"

@@ -28,7 +28,7 @@
 #include "proxy/session/call.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
-#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/upstream.h"
 
 enum {

@@ -31,7 +31,7 @@ struct kw_sentinel_client {
     struct kw_request_parse parse;
     struct kw_args topics[KW_SENTINEL_TOPIC_KINDS]; /* its subscriptions */
 
-    /* Its assignment; see placement.c. */
+    /* Its assignment; see choose_proxy.c. */
     struct kw_sentinel_proxy *own; /* owned; NULL if it uses the placement's proxy, or has not queried */
     unsigned turn;                 /* which of the ready proxies `own` is chosen from */
     bool queried;                  /* it has been told a proxy */
@@ -85,7 +85,7 @@ static inline bool kw_sentinel_next_name(const char **cursor, struct kw_arg *nam
     return name->data != NULL;
 }
 
-/* ---- placement.c */
+/* ---- choose_proxy.c */
 
 /* Attaches a new connection to the placement of its IP address, or detaches a closed one. */
 void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *ip, bool moves_late);

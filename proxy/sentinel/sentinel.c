@@ -11,7 +11,7 @@
 #include "base/clock.h"
 #include "base/net/channel.h"
 #include "base/record.h"
-#include "proxy/admin/status.h"
+#include "proxy/admin/status_page.h"
 #include "proxy/sentinel/internal.h"
 #include "proxy/settings/settings.h"
 

@@ -201,7 +201,7 @@ size_t kw_intake_bytes_held(const struct kw_session *session);
 /* Returns the worker's session with this client ID, or NULL. Takes linear time. */
 struct kw_session *kw_session_find(const struct kw_worker *worker, uint64_t id);
 
-/* ---- Users (login.c) */
+/* ---- Users (authenticate.c) */
 
 /*
  * A session's ACL user, borrowed from its worker's user set. It is the default user until the client logs in. An

@@ -10,7 +10,7 @@
 #include "proxy/request/reply_names.h"
 #include "proxy/session/call.h"
 #include "proxy/txn/blocking_wait.h"
-#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/lock_rejections.h"
 
 static const struct form {
     const char *name, *nonblocking;

@@ -34,7 +34,7 @@
 #include "proxy/request/blocking_cancel.h"
 #include "proxy/txn/scheduler_internal.h"
 #include "proxy/txn/tracked_keys.h"
-#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/upstream.h"
 
 enum {

@@ -31,7 +31,7 @@
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/pipelining.h"
 #include "proxy/txn/scheduler.h"
-#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/upstream.h"
 #include "proxy/upstream/watch_set.h"
 

@@ -22,7 +22,7 @@
 #include "proxy/request/watch.h"
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/scheduler_internal.h"
-#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/upstream.h"
 #include "proxy/upstream/watch_set.h"
 

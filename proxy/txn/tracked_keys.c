@@ -9,7 +9,7 @@
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/scheduler_internal.h"
-#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/link.h"
 
 enum {

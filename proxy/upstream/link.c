@@ -56,7 +56,7 @@ static void set_state(struct kw_link *link, enum kw_link_state state) {
 
 /*
  * Private links connect and log in a few at a time, in FIFO order. Otherwise, a burst could fill the node's reserve
- * before any of them has checked it (login.h). A TLS handshake also takes about 1 ms of the node's only thread, so
+ * before any of them has checked it (node_login.h). A TLS handshake also takes about 1 ms of the node's only thread, so
  * thousands at once could make it look dead. Shared links never wait. A finished handshake hands its permit to the
  * oldest waiter.
  */

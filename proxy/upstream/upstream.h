@@ -20,8 +20,8 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/upstream/internal.h"
-#include "proxy/upstream/key_locks.h"
-#include "proxy/upstream/login.h"
+#include "proxy/upstream/lock_rejections.h"
+#include "proxy/upstream/node_login.h"
 #include "proxy/upstream/node_errors.h"
 #include "proxy/upstream/node_history.h"
 #include "proxy/upstream/replica_acks.h"
@@ -35,7 +35,7 @@ enum kw_link_kind {
     KW_LINK_REPLICA,
     KW_LINK_SHARED3,
     KW_LINK_REPLICA3,
-    KW_LINK_ADMIN, /* logged in as cluster-username; see login.h */
+    KW_LINK_ADMIN, /* logged in as cluster-username; see node_login.h */
     KW_LINK_ADMIN3,
     KW_LINK_DURABLE, /* for durable writes; see replica_acks.h */
     KW_LINK_DURABLE3,
@@ -138,7 +138,7 @@ struct kw_link_owner {
     void (*answered)(struct kw_link *link, struct kw_request *req);
     /* Called when the link closes. It is freed at the end of the loop iteration. */
     void (*lost)(struct kw_link *link);
-    /* The link serves many clients, so it may use the node's reserve: see login.h. */
+    /* The link serves many clients, so it may use the node's reserve: see node_login.h. */
     bool is_shared;
 };
 
@@ -146,7 +146,7 @@ struct kw_link_owner {
 enum kw_link_state {
     KW_LINK_QUEUED,     /* it waits for other handshakes with its node to finish */
     KW_LINK_CONNECTING, /* including the TLS handshake */
-    KW_LINK_LOGGING_IN, /* see login.h */
+    KW_LINK_LOGGING_IN, /* see node_login.h */
     KW_LINK_READY,      /* requests are written */
     KW_LINK_CLOSED,     /* the node may have run some requests */
     KW_LINK_FAILED,     /* it never connected, or the node had no room for it */

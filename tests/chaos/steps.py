@@ -41,7 +41,7 @@ from harness import wait_until
 TAG = "stepped"
 NAMES = [b"{%s}%d" % (TAG.encode(), i) for i in range(20)]  # one batch
 STEPS = """look measure record begin mark confirm accept confirm lock confirm send confirm forget confirm unlock confirm
-           clear record take tell settle record finish""".split()  # cluster/migration/plan.c
+           clear record take tell settle record finish""".split()  # cluster/migration/step_planner.c
 FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "cut"), ("source", "target", "leader"))]
 FAULTS += ["replace_source", "replace_target"]
 ATOMIC_FAULTS = FAULTS + ["stall_source", "stall_target", "cut_link", "lose_target"]

@@ -79,7 +79,7 @@ local function add_missing_slots()
 end
 
 -- Marks the window as migrating again, unless a transaction has a lock in it. In that case, the target has never imported
--- the window (see cluster/migration/plan.c), and the lock holder may need any of its slots.
+-- the window (see cluster/migration/step_planner.c), and the lock holder may need any of its slots.
 local function reopen_window()
   local locked = false
   for slot in string.gmatch(window, '%d+') do

@@ -14,7 +14,7 @@
 #include "cluster/failover/in_sync_rules.h"
 #include "cluster/failover/lost_writes_estimate.h"
 #include "cluster/failover/operation_record.h"
-#include "cluster/failover/plan.h"
+#include "cluster/failover/step_planner.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/nodes/releases.h"
 #include "meta/failover/votes.h"
@@ -370,7 +370,7 @@ static void test_promotion_changes_one_shard(void **state) {
 }
 
 /*
- * A replica that missed a migration announces its slots in two steps (meta/failover/steps.c). The observer can
+ * A replica that missed a migration announces its slots in two steps (meta/failover/promotion_steps.c). The observer can
  * record the state in between, in which the old primary keeps some slots and its other replica.
  */
 static void test_promotion_completes_a_partly_observed_one(void **state) {

@@ -9,7 +9,7 @@
 
 #include "base/base.h"
 #include "cluster/failover/in_sync_rules.h"
-#include "cluster/failover/plan.h"
+#include "cluster/failover/step_planner.h"
 
 enum { START_MS = 10000, POLL_MS = 250, NEVER = 5000 };
 

@@ -17,7 +17,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/migration/plan.h"
+#include "cluster/migration/step_planner.h"
 
 enum {
     SLOTS = 6,

@@ -9,7 +9,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/migration/rebalance.h"
+#include "cluster/migration/rebalance_planner.h"
 #include "meta/state/record.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"

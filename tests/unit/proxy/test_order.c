@@ -24,7 +24,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/order.h"
 #include "proxy/request/send.h"
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_worker *worker;

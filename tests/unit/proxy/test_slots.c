@@ -18,7 +18,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/route.h"
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/settings/settings.h"
 #include "proxy/tracking/internal.h"
 #include "proxy/upstream/upstream.h"

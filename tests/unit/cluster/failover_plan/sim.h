@@ -11,7 +11,7 @@
 #include <stdint.h>
 
 #include "base/base.h"
-#include "cluster/failover/plan.h"
+#include "cluster/failover/step_planner.h"
 #include "meta/state/slot_map.h"
 #include "module/lease/validity.h"
 

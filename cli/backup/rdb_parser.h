@@ -29,7 +29,7 @@ struct kw_rdb_type {
     unsigned char code;
     unsigned char version; /* the first RDB version that has the type, but at least KW_RDB_OLDEST */
     const char *name;      /* for messages, in the plural */
-    const char *grammar;   /* see rdb.c */
+    const char *grammar;   /* see rdb_parser.c */
     enum kw_rdb_elements elements;
     bool has_field_ttls;
 };

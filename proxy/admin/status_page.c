@@ -2,7 +2,7 @@
  * Connects the status site to snapshots. One snapshot runs at a time, followed by a cooldown, and requests that arrive
  * in between share the next one. No response has data older than its request, and HTTP load cannot overload the nodes.
  */
-#include "proxy/admin/status.h"
+#include "proxy/admin/status_page.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -12,7 +12,7 @@
 #include "base/resp/json.h"
 #include "base/status/site.h"
 #include "cluster/acl/users.h"
-#include "proxy/admin/snapshot.h"
+#include "proxy/admin/collect_stats.h"
 #include "proxy/core/stats.h"
 #include "proxy/meta/sync.h"
 #include "proxy/txn/key_sampling.h"

@@ -4,7 +4,7 @@
  *
  * A case is freed when its timer has closed.
  */
-#include "meta/failover/lost_writes.h"
+#include "meta/failover/measure_lost_writes.h"
 
 #include <hiredis/hiredis.h>
 #include <limits.h>

@@ -2,7 +2,7 @@
  * While a backup is being written, its directory has a marker file. The marker tells a later run that it may replace
  * the files, and a lock on it keeps two runs apart.
  */
-#include "cli/backup/archive.h"
+#include "cli/backup/manifest_and_files.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -18,7 +18,7 @@
 #include "base/digest.h"
 #include "base/file.h"
 #include "base/random.h"
-#include "cli/backup/load.h"
+#include "cli/backup/restore_keys.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/numbered_databases.h"

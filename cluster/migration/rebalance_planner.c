@@ -2,7 +2,7 @@
  * Computes each shard's share and plans the transfers. A shard gives up its highest slots, so its range stays
  * contiguous. The remainder of an uneven split goes to the shards with the largest surplus, which saves migrations.
  */
-#include "cluster/migration/rebalance.h"
+#include "cluster/migration/rebalance_planner.h"
 
 #include <math.h>
 #include <stdlib.h>

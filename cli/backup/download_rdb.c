@@ -3,7 +3,7 @@
  * for 'repl-diskless-sync-delay'. It replies +FULLRESYNC, sends a newline every second while the child writes the file
  * to the node's disk, and then sends "$SIZE" and the file. With rdb-only, it buffers no later writes for us.
  */
-#include "cli/backup/download.h"
+#include "cli/backup/download_rdb.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -15,7 +15,7 @@
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/clock.h"
-#include "cli/backup/archive.h"
+#include "cli/backup/manifest_and_files.h"
 #include "cli/connect/link.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"

@@ -15,7 +15,7 @@
  * A replica that TAKEOVER would not give a new epoch starts an election instead (lua/scripts/failover/takeover.lua).
  * That counts as a TAKEOVER that takes effect later and expires later.
  */
-#include "cluster/failover/plan.h"
+#include "cluster/failover/step_planner.h"
 
 #include <string.h>
 

@@ -1,5 +1,5 @@
 /* The connections of a key family move. The replies to KW.MOVE NEXT are sorted into each shard's part of a batch. */
-#include "meta/families/round.h"
+#include "meta/families/move_connections.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -1,5 +1,5 @@
 /*
- * Drives the servers' atomic slot migration (atomic.h). Each POLL queries the source and then the target, and acts on
+ * Drives the servers' atomic slot migration (server_atomic_migration.h). Each POLL queries the source and then the target, and acts on
  * their reports alone, so a new leader resumes in the same way. A window ends with its slots on the target, or with no
  * job left on either node.
  *

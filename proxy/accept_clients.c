@@ -1,5 +1,5 @@
 /* Accepts clients on plain sockets with uv_poll, so that their descriptors can be handed to another thread's loop. */
-#include "proxy/listener.h"
+#include "proxy/accept_clients.h"
 
 #include <errno.h>
 #include <libgen.h>

@@ -1,5 +1,5 @@
 /* Writes to the socket directly, because hiredis would buffer an entire command. Replies are read with hiredis. */
-#include "cli/backup/sender.h"
+#include "cli/backup/restore_sender.h"
 
 #include <errno.h>
 #include <string.h>

@@ -16,11 +16,11 @@
  *   - A transaction takes a lock while the window is being marked, or a promoted replica has an old one. ACCEPT has not
  *     run then, so the target has no keys, and the slots can be unmarked until the transaction ends.
  *   - A large key blocks both nodes. Its size is recorded first, so that no leader mistakes that for a failure.
- *   - The source dies. Its successor is promoted and marked as migrating atomically (meta/failover/steps.c).
+ *   - The source dies. Its successor is promoted and marked as migrating atomically (meta/failover/promotion_steps.c).
  *   - The source dies after TAKE. An uninformed successor would reclaim the slots, and the target would drop their
  *     keys, so the failover waits until the successor has heard of TAKE. A forced one unassigns the slots instead.
  */
-#include "cluster/migration/plan.h"
+#include "cluster/migration/step_planner.h"
 
 enum { RETRY_MS = 100 };
 

@@ -2,7 +2,7 @@
  * Submits a migration to the metadata leader and polls its progress, for `keyway-cli reshard` and the other commands
  * that move slots. The leader does the work, so a command can exit at any time without affecting it.
  */
-#include "cli/manage/migration.h"
+#include "cli/manage/migration_progress.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
  * `keyway-cli library`: loads, lists or prints the bundled functions. A proxy forwards FUNCTION LOAD to every shard.
  * `list` describes the library that is loaded in the cluster, which may not be the bundled version.
  */
-#include "cli/manage/library.h"
+#include "cli/manage/bundled_functions.h"
 
 #include <stdio.h>
 #include <string.h>

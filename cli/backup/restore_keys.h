@@ -1,8 +1,8 @@
 /* Turns a key of an RDB file into commands that create it on a node. Main thread. */
 #pragma once
 
-#include "cli/backup/rdb.h"
-#include "cli/backup/sender.h"
+#include "cli/backup/rdb_parser.h"
+#include "cli/backup/restore_sender.h"
 
 /* Sends the current key of `rdb`, and replaces any key of that name. Errors are recorded in `rdb` or `sender`. */
 void kw_load_key(struct kw_rdb *rdb, struct kw_sender *sender);

@@ -3,7 +3,7 @@
  * executes only after the watchdog exists. If keyway-cli dies, the watchdog kills the group at once, and if the
  * watchdog dies, keyway-cli does. A process that leaves the group, or that runs as another user, is out of their reach.
  */
-#include "cli/lock/watchdog.h"
+#include "cli/lock/child_watchdog.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -20,7 +20,7 @@
 #include "proxy/pubsub/event_filter.h"
 #include "proxy/pubsub/keyspace_events.h"
 #include "proxy/pubsub/pubsub_internal.h"
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/upstream/upstream.h"
 
 enum { HEAD_MAX = 64 * 1024 };

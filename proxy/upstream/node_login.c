@@ -14,7 +14,7 @@
  * Creating the user is idempotent. Every proxy uses the same rules and password (cluster-password), and an unchanged
  * ACL SETUSER does not affect the user's connections (Redis 7.0, Valkey 8).
  */
-#include "proxy/upstream/login.h"
+#include "proxy/upstream/node_login.h"
 
 #include <stdatomic.h>
 #include <stdio.h>

@@ -3,7 +3,7 @@
  * retry is safe. Invalid scripts are not retried. The request keeps the error, which the client gets if request-timeout
  * expires.
  */
-#include "proxy/request/redirect.h"
+#include "proxy/request/redirects_and_retries.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,7 +23,7 @@
 #include "proxy/request/lock_retry.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/route.h"
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"

@@ -3,7 +3,7 @@
  * the nodes and the metadata service. The two sides write disjoint fields. Replies can arrive after the timeout, so the
  * collection is freed only after the last one.
  */
-#include "proxy/admin/snapshot.h"
+#include "proxy/admin/collect_stats.h"
 
 #include <string.h>
 

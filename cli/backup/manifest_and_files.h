@@ -5,7 +5,7 @@
 #pragma once
 
 #include "base/json.h"
-#include "cli/backup/rdb.h"
+#include "cli/backup/rdb_parser.h"
 #include "cluster/migration/slot_set.h"
 
 #define KW_ARCHIVE_METADATA "metadata"

@@ -1,5 +1,5 @@
 /* Updates a worker's routing table and nodes from a topology or redirect, then retries the parked requests. */
-#include "proxy/request/slot_map.h"
+#include "proxy/request/routing_table.h"
 
 #include <string.h>
 

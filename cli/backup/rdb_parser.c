@@ -8,7 +8,7 @@
  *
  * To support a new type, add a row to `types`.
  */
-#include "cli/backup/rdb.h"
+#include "cli/backup/rdb_parser.h"
 
 #include <endian.h>
 #include <errno.h>

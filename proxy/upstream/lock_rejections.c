@@ -1,5 +1,5 @@
 /* Recognizes lock rejections, probes for the module, and builds the KW.* commands that keep pipelines in order. */
-#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/lock_rejections.h"
 
 #include <ctype.h>
 #include <inttypes.h>
