@@ -2,8 +2,8 @@
  * Turns a key of the source into commands for the target: one RESTORE, or ordinary commands if the key is large or the
  * target cannot read the source's DUMP format.
  *
- * Each key is a job that advances in rounds (copy_keys.c). In a round, a job reads once from the source, and its handler
- * writes the reply to the target and prepares the next read. Main thread.
+ * Each key is a job that advances in rounds (copy_keys.c). In a round, a job reads once from the source, and its
+ * handler writes the reply to the target and prepares the next read. Main thread.
  */
 #pragma once
 

@@ -386,7 +386,8 @@ void kw_import_feed_acknowledge(struct kw_import *import);
 bool kw_import_take_offset(struct kw_import *import, redisReply *info);
 bool kw_import_read_offset(struct kw_import *import); /* sends that command first */
 
-/* Replays a command of the stream, or queues the keys that it changes (replay_changes.c). Each argument ends with a NUL. */
+/* Replays a command of the stream, or queues the keys that it changes (replay_changes.c). Each argument ends with a
+ * NUL. */
 void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc);
 
 /* ---- Copying (copy_keys.c) */

@@ -1,4 +1,5 @@
-/* Judges the replicas of a shard for step_planner.c and restarted_primary.c. Private to this directory. No I/O; thread-safe. */
+/* Judges the replicas of a shard for step_planner.c and restarted_primary.c. Private to this directory. No I/O;
+ * thread-safe. */
 #pragma once
 
 #include "cluster/failover/step_planner.h"

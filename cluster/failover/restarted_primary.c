@@ -1,6 +1,6 @@
 /* Decides whether a primary that has restarted may serve again, or must wait for a replica or be replaced by one. */
-#include "cluster/failover/step_planner.h"
 #include "cluster/failover/promotion_candidates.h"
+#include "cluster/failover/step_planner.h"
 #include "cluster/failover/witness.h"
 
 enum { ABSENT_MS = 2000 }; /* how long a restarted primary with all of its data waits for an unresponsive replica */

@@ -148,8 +148,8 @@ static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->hops.nonce[0] = '\0';
     txn->hops.failures = 0;
     kw_str_clear(&txn->reply_bytes);
-    kw_str_clear(&txn->copies);
-    txn->copies_count = 0;
+    kw_str_clear(&txn->hops.copies);
+    txn->hops.copies_count = 0;
     memset(txn->replies, 0, txn->program.command_count * sizeof(*txn->replies));
     for (size_t i = 0; i < txn->program.key_count; i++) txn->program.keys[i]->watched = false;
 }
@@ -690,7 +690,7 @@ void kw_txn_free(struct kw_txn *txn) {
     kw_str_deinit(&txn->detail);
     kw_str_deinit(&txn->last_error);
     kw_str_deinit(&txn->reply_bytes);
-    kw_str_deinit(&txn->copies);
+    kw_str_deinit(&txn->hops.copies);
     kw_str_deinit(&txn->hops.segments);
     kw_str_deinit(&txn->hops.entry_key);
     kw_str_deinit(&txn->reply);

@@ -89,6 +89,8 @@ struct kw_txn_hops {
     size_t segment_count;
     size_t revisits;         /* of those, the hops that ended at a key that the command had already used */
     struct kw_str entry_key; /* owned; where the next hop starts, unless `at_home` */
+    struct kw_str copies;    /* owned; the bulk strings that its locks have returned for the first hop */
+    size_t copies_count;
     char nonce[KW_TXN_ID_SIZE];
     unsigned failures; /* of the next hop, in case its node loses the count along with its data */
     bool at_home, has_written, acquired, deadlocked;
@@ -148,9 +150,6 @@ struct kw_txn {
     struct kw_txn_crash crash;
     struct kw_txn_reply *replies; /* owned; one per command, from the current attempt */
     struct kw_str reply_bytes;    /* owned */
-
-    struct kw_str copies; /* owned; the bulk strings that its locks have returned for BEGIN */
-    size_t copies_count;
 
     /* Recovery. */
     bool recovering, takes_over;

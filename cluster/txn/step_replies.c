@@ -142,9 +142,9 @@ static void take_deferred(struct kw_txn *txn, struct kw_resp_reader *reader) {
 }
 
 static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
-    for (; kw_resp_peek(reader) == '$'; txn->copies_count++) {
+    for (; kw_resp_peek(reader) == '$'; txn->hops.copies_count++) {
         struct kw_arg field = kw_resp_take_string(reader);
-        kw_str_resp_bulk(&txn->copies, field.data, field.len);
+        kw_str_resp_bulk(&txn->hops.copies, field.data, field.len);
     }
 }
 

@@ -211,7 +211,7 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
         put_number(step, header->repeated->hops.failures);
     }
     if (header->prefetch_prefix.len > 0) put_bytes(step, header->prefetch_prefix.data, header->prefetch_prefix.len);
-    if (header->copying) put_list(step, &header->copying->copies, header->copying->copies_count);
+    if (header->copying) put_list(step, &header->copying->hops.copies, header->copying->hops.copies_count);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
 }

@@ -105,7 +105,8 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
     }
 }
 
-/* Decides which restarted primaries may serve again. in_sync_updates.c then empties their sets and starts their leases. */
+/* Decides which restarted primaries may serve again. in_sync_updates.c then empties their sets and starts their leases.
+ */
 static void review_restarts(struct kw_failover *failover, const struct kw_failover_input *world) {
     for (unsigned i = 0; i < world->count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];

@@ -1,7 +1,7 @@
 /*
  * Failover. Every metadata node monitors the Redis nodes and votes. The leader executes the steps that
- * cluster/failover/step_planner.h chooses, one at a time, and records them so that a new leader can resume. Redis Cluster's own
- * elections are disabled (meta/maintenance/).
+ * cluster/failover/step_planner.h chooses, one at a time, and records them so that a new leader can resume. Redis
+ * Cluster's own elections are disabled (meta/maintenance/).
  *
  * Loop thread only.
  */

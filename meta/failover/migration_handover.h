@@ -1,6 +1,6 @@
 /*
- * Coordinates a failover with a slot migration in the same shard. The promotion script (meta/failover/promotion_steps.c)
- * passes the migrating slots to the new primary atomically.
+ * Coordinates a failover with a slot migration in the same shard. The promotion script
+ * (meta/failover/promotion_steps.c) passes the migrating slots to the new primary atomically.
  */
 #pragma once
 

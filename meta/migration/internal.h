@@ -9,8 +9,8 @@
 #include "meta/history/state/history.h"
 #include "meta/leader/node_command.h"
 #include "meta/leader/task.h"
-#include "meta/migration/server_atomic_migration.h"
 #include "meta/migration/migrator.h"
+#include "meta/migration/server_atomic_migration.h"
 #include "meta/migration/slot_colocation.h"
 #include "raft/node.h"
 

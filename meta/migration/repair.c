@@ -1,7 +1,7 @@
 /*
  * BEGIN and ACCEPT: open a window on the target, and repair what an interrupted attempt has left there. The source's
- * spare (copy_key_batches.c) lists the keys that were not sent completely, which are deleted from the target, and has the
- * keys that a replaced target may have lost, which are restored.
+ * spare (copy_key_batches.c) lists the keys that were not sent completely, which are deleted from the target, and has
+ * the keys that a replaced target may have lost, which are restored.
  */
 #include <hiredis/hiredis.h>
 #include <stdlib.h>

@@ -1,7 +1,7 @@
 /*
- * Drives the servers' atomic slot migration (server_atomic_migration.h). Each POLL queries the source and then the target, and acts on
- * their reports alone, so a new leader resumes in the same way. A window ends with its slots on the target, or with no
- * job left on either node.
+ * Drives the servers' atomic slot migration (server_atomic_migration.h). Each POLL queries the source and then the
+ * target, and acts on their reports alone, so a new leader resumes in the same way. A window ends with its slots on the
+ * target, or with no job left on either node.
  *
  * The nodes hand the slots over only with permits, which the leader renews while the target's replicas keep up. The
  * module does the rest (module/migration.c). If the source has committed and the target fails, the leader completes or

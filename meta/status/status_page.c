@@ -2,8 +2,8 @@
  * Serves `metrics-port` from this node's local state, so that it also works without a quorum. KEYWAY OVERVIEW returns
  * the service's part of the status page in one reply, for the pages of the proxies.
  */
-#include "base/status/site.h"
 #include "base/resp/json.h"
+#include "base/status/site.h"
 #include "meta/api/call.h"
 #include "meta/history/commands.h"
 #include "meta/locks/commands.h"

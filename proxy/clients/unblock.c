@@ -75,7 +75,7 @@ static bool try_unblock(struct search *search, struct kw_request *req) {
     if (req->state != KW_REQ_INFLIGHT || !link || !link->node) return true;
     if (!link->node_client_id || kw_link_sent_offset(link) < req->link_end) return false;
     struct kw_link *admin = kw_link_pick(link->node, KW_LINK_ADMIN, 0);
-    req->unblock_requested |= search->error;
+    req->unblock.by_proxy |= search->error;
     search->on_node = admin && kw_link_call_command(admin, &search->node_call, "CLIENT UNBLOCK %llu %s",
                                                     (unsigned long long)link->node_client_id,
                                                     search->error ? "ERROR" : "TIMEOUT") == 0;

@@ -112,6 +112,18 @@ struct kw_request_tracking {
     uint32_t muted : 1;   /* NOLOOP: its client no longer gets the invalidations of its keys */
 };
 
+/* How key locks have affected a request. */
+struct kw_request_lock {
+    uint8_t waits;   /* how often the module has rejected it while it was first in its slot */
+    bool is_watched; /* a nil reply to its EXEC is a rejection */
+};
+
+/* Who has sent CLIENT UNBLOCK for a request. */
+struct kw_request_unblock {
+    bool by_proxy : 1;
+    bool by_restart : 1; /* see request/blocking_cancel.h */
+};
+
 /* In the frame of a request with `wrapped_script`, the client's own call starts at this argument. */
 enum { KW_WRAPPED_CALL_ARG = 6 };
 /* The start of a PUBLISH that avoids the cluster bus. A slot and the client's own call follow; see
@@ -166,22 +178,20 @@ struct kw_request {
     bool asking;         /* send it to `target` after ASKING */
     bool overtaken;      /* a later request for the same key ran after this one was rejected */
     bool later_inflight; /* PARKED: a later request of its slot is still at a node */
+    struct kw_request_unblock unblock;
     /* See request/lock_retry.h. */
-    uint8_t lock_waits;         /* how often the module has rejected it while it was first in its slot */
-    bool follows : 1;           /* it was last sent with a KW.AFTER tag */
-    bool rejected : 1;          /* the module has rejected it, possibly only to keep it in order */
-    bool watches_locks : 1;     /* a nil reply to its EXEC is a rejection */
-    bool unblock_requested : 1; /* this proxy has sent CLIENT UNBLOCK for it */
-    bool interrupted : 1;       /* a hot restart has sent CLIENT UNBLOCK for it; see request/blocking_cancel.h */
-    bool wrapped_script : 1;    /* it calls a script inside the hop script: see txn/cross_slot.h */
-    bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_load.h */
-    bool has_call : 1;          /* `frame` only holds the client's arguments for SLOWLOG */
-    bool is_txn : 1;            /* a cross-slot transaction, which stays parked until it has finished */
-    char reply_type;            /* first byte of the reply */
-    uint8_t ns;                 /* namespace of the frame's keys; see cluster/keyspace/numbered_databases.h */
-    uint8_t guard;              /* enum kw_guard */
-    uint8_t replicas;           /* with KW_REQF_DURABLE: required acknowledgments */
-    uint8_t fence;              /* enum kw_fenced */
+    struct kw_request_lock lock;
+    bool follows : 1;        /* it was last sent with a KW.AFTER tag */
+    bool rejected : 1;       /* the module has rejected it, possibly only to keep it in order */
+    bool wrapped_script : 1; /* it calls a script inside the hop script: see txn/cross_slot.h */
+    bool sets_seed : 1;      /* it runs a script that may call math.randomseed: see upstream/script_load.h */
+    bool has_call : 1;       /* `frame` only holds the client's arguments for SLOWLOG */
+    bool is_txn : 1;         /* a cross-slot transaction, which stays parked until it has finished */
+    char reply_type;         /* first byte of the reply */
+    uint8_t ns;              /* namespace of the frame's keys; see cluster/keyspace/numbered_databases.h */
+    uint8_t guard;           /* enum kw_guard */
+    uint8_t replicas;        /* with KW_REQF_DURABLE: required acknowledgments */
+    uint8_t fence;           /* enum kw_fenced */
 };
 
 /*

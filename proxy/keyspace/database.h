@@ -34,7 +34,8 @@ bool kw_database_try_run(const struct kw_call *call);
 /* scan.c: runs KEYS if key names are mapped. Otherwise, returns false. */
 bool kw_keys_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
-/* move_between_databases.c: MOVE, and COPY to another database. In these functions, `argv` has the client's own key names. */
+/* move_between_databases.c: MOVE, and COPY to another database. In these functions, `argv` has the client's own key
+ * names. */
 
 /* Returns true for MOVE, and for a COPY whose DB option is not the client's database. */
 bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,

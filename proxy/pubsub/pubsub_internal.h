@@ -1,5 +1,5 @@
-/* Private state shared by pubsub.c (clients), topic.c, channel_routing.c and owner_change.c (placement), and node_subscriptions.c
- * (connections). */
+/* Private state shared by pubsub.c (clients), topic.c, channel_routing.c and owner_change.c (placement), and
+ * node_subscriptions.c (connections). */
 #pragma once
 
 #include <sys/queue.h>

@@ -46,7 +46,7 @@ static bool unblock(const struct kw_request *req) {
 }
 
 void kw_interrupt(struct kw_request *req) {
-    req->interrupted |= unblock(req);
+    req->unblock.by_restart |= unblock(req);
 }
 
 bool kw_unblock_all(const struct kw_request *req) {

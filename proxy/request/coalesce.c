@@ -14,8 +14,8 @@
 #include "proxy/core/server.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/route.h"
-#include "proxy/request/send.h"
 #include "proxy/request/routing_table.h"
+#include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/upstream.h"
 

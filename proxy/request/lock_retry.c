@@ -47,9 +47,9 @@ bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *r
 
 int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
     /* A flush needs a moment without any lock. It precedes all new transactions, until its next retry. */
-    if (req->lock_waits && req->slot < 0 && req->cmd && strncmp(req->cmd->name, "flush", strlen("flush")) == 0)
+    if (req->lock.waits && req->slot < 0 && req->cmd && strncmp(req->cmd->name, "flush", strlen("flush")) == 0)
         return kw_link_send_command(link, &kw_ignore_reply, "KW.RESERVE NODE 1 20");
-    return kw_key_locks_reserve(link, req->slot, req->start_us, req->lock_waits);
+    return kw_key_locks_reserve(link, req->slot, req->start_us, req->lock.waits);
 }
 
 static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
@@ -73,7 +73,7 @@ int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *byt
             return KW_ENOMEM;
         if (req->flags & KW_REQF_UNBOUNDED && prepare_blocking(link, req)) return KW_ENOMEM;
     }
-    req->watches_locks = watching && !kw_watch_is_exec(req);
+    req->lock.is_watched = watching && !kw_watch_is_exec(req);
     if (req->follows) return kw_key_locks_send_follower(link, req, bytes, len);
     return kw_request_is_blocking(req) ? kw_wait_queue_send(link, req) : kw_link_send(link, req, bytes, len);
 }
@@ -112,7 +112,7 @@ unsigned kw_locked_count_parked(uint64_t now_us) {
 /* A rejection does not name the holder. A flush has no slot of its own, and conflicts with every lock. */
 static bool waits_for_parked(const struct kw_request *req, uint64_t now_us) {
     bool has_slot = req->slot >= 0 && !(req->flags & KW_REQF_ANY_SLOT);
-    return req->lock_waits > 2 && now_us - req->start_us >= PARKED_WAIT_US &&
+    return req->lock.waits > 2 && now_us - req->start_us >= PARKED_WAIT_US &&
            now_us < parked_until_us[has_slot ? req->slot : KW_SLOT_COUNT];
 }
 
@@ -120,7 +120,7 @@ static bool waits_for_parked(const struct kw_request *req, uint64_t now_us) {
 
 bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
     if (kw_starts_with(text, len, evicted)) {
-        return kw_key_locks_enforced(&link->locks) && kw_request_is_blocking(req) && !req->unblock_requested &&
+        return kw_key_locks_enforced(&link->locks) && kw_request_is_blocking(req) && !req->unblock.by_proxy &&
                !(req->flags & KW_REQF_CLOSE);
     }
     /* Only a script can forge this error, and on a node without the module it is the script's own. */
@@ -145,15 +145,15 @@ static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uin
     link->node->rejection_rtt_us = now_us - req->sent_us;
     /* A follower waits for the request before it anyway, and its own keys may not be locked at all. */
     if (req->follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
-    if (req->slot >= 0 && !req->lock_waits) kw_contention_add((unsigned)req->slot, kw_worker_now_s(link->worker));
-    if (req->lock_waits < UINT8_MAX) req->lock_waits++;
-    return req->lock_waits == 1 ? 0 : kw_key_locks_backoff_us(req->lock_waits);
+    if (req->slot >= 0 && !req->lock.waits) kw_contention_add((unsigned)req->slot, kw_worker_now_s(link->worker));
+    if (req->lock.waits < UINT8_MAX) req->lock.waits++;
+    return req->lock.waits == 1 ? 0 : kw_key_locks_backoff_us(req->lock.waits);
 }
 
 /* Returns the delay before the retry, which gives older clients on other workers the time to queue up. */
 static uint64_t note_eviction(struct kw_request *req, uint64_t now_us) {
     req->start_us = now_us;
-    req->lock_waits = 0;
+    req->lock.waits = 0;
     return kw_key_locks_backoff_us(0);
 }
 
@@ -194,7 +194,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     if (!kw_route_reply_outage(worker, req)) kw_locked_reply_timeout(worker, req);
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
     /* After the deadline, the request stays parked until kw_dispatch_expire() fails it. */
-    bool late = req->lock_waits && now_us - req->start_us >= kw_request_timeout_us(worker);
+    bool late = req->lock.waits && now_us - req->start_us >= kw_request_timeout_us(worker);
     kw_dispatch_park(req, late ? kw_request_timeout_us(worker) : delay_us);
     return true;
 }

@@ -136,7 +136,7 @@ void kw_exclusive_finished(struct kw_link *link, struct kw_request *req) {
     if (upload) upload->open = false;
     /* Another CLIENT UNBLOCK may be in flight and would hit the link's next user. */
     bool unblocked = req->flags & KW_REQF_UNBOUNDED && req->pipeline && req->pipeline->input_closed;
-    if (unblocked || req->interrupted) {
+    if (unblocked || req->unblock.by_restart) {
         kw_link_close(link, "no longer needed");
     } else if (partial) {
         kw_link_close(link, "the node replied before it received the entire command");

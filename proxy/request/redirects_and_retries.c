@@ -187,10 +187,10 @@ static bool load_script(struct kw_link *link, struct kw_request *req) {
 /* Parks a request that kw_interrupt() has unblocked, unless the client or a shutdown wanted that too. */
 static bool park_interrupted(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     struct kw_worker *worker = link->worker;
-    if (req->unblock_requested || req->flags & KW_REQF_CLOSE || !kw_resp_is_error(text, len, "UNBLOCKED")) return false;
+    if (req->unblock.by_proxy || req->flags & KW_REQF_CLOSE || !kw_resp_is_error(text, len, "UNBLOCKED")) return false;
     kw_blocking_prepare_retry(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
     kw_exclusive_finished(link, req);
-    req->interrupted = false;
+    req->unblock.by_restart = false;
     kw_dispatch_park(req, INTERRUPTED_US);
     return true;
 }
@@ -203,7 +203,7 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         kw_dispatch_park(req, 0);
         return true;
     }
-    if (req->interrupted && park_interrupted(link, req, text, len)) return true;
+    if (req->unblock.by_restart && park_interrupted(link, req, text, len)) return true;
     if (req->wrapped_script && kw_features.resume_script(req, text, len)) return true;
     if (kw_locked_is_cause(link, req, text, len)) return kw_locked_retry(link, req, text, len);
     const struct error_rule *row = find_rule(text, len);

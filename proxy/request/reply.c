@@ -252,7 +252,7 @@ static KW_INLINE void data_piece(struct kw_link *link, struct kw_request *req, s
                                  size_t len, bool done) {
     struct kw_pipeline *pipeline = req->pipeline;
     bool at_head = !req->parent && pipeline->queue_head == req;
-    if (KW_UNLIKELY(req->watches_locks) && done && completes_nil(req, len)) {
+    if (KW_UNLIKELY(req->lock.is_watched) && done && completes_nil(req, len)) {
         if (!kw_locked_retry(link, kw_link_pop(link), "", 0)) finish_failed(link, req);
         return;
     }

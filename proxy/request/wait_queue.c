@@ -304,7 +304,7 @@ static void on_turn(struct kw_link *link, struct kw_request *turn KW_UNUSED, con
     pass(waiter);
     if (!is_error && (text[0] == '+' || text[0] == '-')) return;
     /* This CLIENT UNBLOCK was meant for the command, which has started now. */
-    req->interrupted = true;
+    req->unblock.by_restart = true;
     kw_unblock(link, is_error);
 }
 
@@ -418,7 +418,7 @@ static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
     /* The node starts the command's timeout only at its turn. */
     bool is_delayed = awaits_turn || waiter->turn_us > waiter->sent_us + BLOCKED_US;
     if (!is_delayed || now < req->until_us || now - waiter->sent_us < TURN_US) return;
-    req->interrupted = true;
+    req->unblock.by_restart = true;
     kw_unblock(req->link, false);
 }
 

@@ -70,7 +70,7 @@ static void rewind_blocked(struct kw_session *session, bool repeat_unblock) {
         kw_blocking_rewind(session->worker, req, &command);
         kw_release_last(&session->pipeline);
     } else {
-        if (req->state == KW_REQ_INFLIGHT && (!req->interrupted || repeat_unblock)) kw_interrupt(req);
+        if (req->state == KW_REQ_INFLIGHT && (!req->unblock.by_restart || repeat_unblock)) kw_interrupt(req);
         return;
     }
     session->reply_skip_next = silent && !session->pipeline.reply_off;

@@ -9,8 +9,8 @@
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/scheduler_internal.h"
-#include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/link.h"
+#include "proxy/upstream/lock_rejections.h"
 
 enum {
     RECHECK_US = 5 * 1000 * 1000, /* in case a tracking connection has died silently */

@@ -2,8 +2,9 @@
  * Queues what must precede a script on a link: its source and a random seed. Worker thread only.
  *
  * Makes EVALSHA work on a node that does not have the script. A link sends SCRIPT LOAD before it first uses a digest,
- * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and redirects_and_retries.c reloads
- * it. That retry is out of order, so a link also reloads a script that has been idle long enough to be evicted.
+ * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and
+ * redirects_and_retries.c reloads it. That retry is out of order, so a link also reloads a script that has been idle
+ * long enough to be evicted.
  */
 #pragma once
 

@@ -21,9 +21,9 @@
 #include "proxy/core/request.h"
 #include "proxy/upstream/internal.h"
 #include "proxy/upstream/lock_rejections.h"
-#include "proxy/upstream/node_login.h"
 #include "proxy/upstream/node_errors.h"
 #include "proxy/upstream/node_history.h"
+#include "proxy/upstream/node_login.h"
 #include "proxy/upstream/replica_acks.h"
 
 struct kw_reply_counts;

@@ -23,8 +23,8 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/order.h"
-#include "proxy/request/send.h"
 #include "proxy/request/routing_table.h"
+#include "proxy/request/send.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_worker *worker;
