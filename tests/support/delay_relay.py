@@ -1,5 +1,7 @@
 """A TCP relay that adds latency in front of a node."""
 
+import contextlib
+import queue
 import socket
 import threading
 import time
@@ -29,19 +31,26 @@ class DelayRelay:
                 far = socket.create_connection((harness.HOST, self.port))
             except OSError:  # the node has stopped, so the test is over
                 return
-            for ends in ((near, far), (far, near)):
-                ends[0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                threading.Thread(target=self.forward, args=ends, daemon=True).start()
+            for source, target in ((near, far), (far, near)):
+                source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                chunks = queue.SimpleQueue()  # lets chunks overlap, as on a long link, instead of adding up their delays
+                threading.Thread(target=self.receive, args=(source, chunks), daemon=True).start()
+                threading.Thread(target=self.send, args=(target, chunks), daemon=True).start()
 
-    def forward(self, source, target):
-        try:
+    def receive(self, source, chunks):
+        """Queues each chunk with the time when it is due. An empty chunk ends the stream."""
+        with contextlib.suppress(OSError):
             while data := source.recv(65536):
+                chunks.put((time.monotonic() + self.seconds, data))
+        chunks.put((0, b""))
+
+    def send(self, target, chunks):
+        with contextlib.suppress(OSError):
+            for due, data in iter(chunks.get, (0, b"")):
                 if (trigger := self.trigger) and trigger in data:
                     self.trigger = None
                     self.is_open.clear()
-                time.sleep(self.seconds)
+                time.sleep(max(0, due - time.monotonic()))
                 self.is_open.wait()
                 target.sendall(data)
             target.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass
