@@ -5,11 +5,29 @@ import subprocess
 import sys
 
 import harness
+import meta_harness
+
+ROOT = os.path.join(harness.REPO, "build-baseline")
+WITHOUT_IN_SYNC_SETS = ("997cb7a", "215912fe")
+
+
+def meta_directives(bin_dir=None):
+    """Returns the directives for the metadata node in `bin_dir`. Every baseline has the old name of 'meta-secret'."""
+    is_baseline = (bin_dir or harness.bin_path("")).startswith(ROOT)
+    return {**meta_harness.LONG_TIMEOUTS, **({"meta-secret": None, "secret": meta_harness.SECRET} if is_baseline else {})}
+
+
+def attach(meta, cluster):
+    """Like meta.attach(), but does not wait for the in-sync sets of a commit that has none."""
+    if any(commit in meta.nodes[0].program for commit in WITHOUT_IN_SYNC_SETS):
+        meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
+    else:
+        meta.attach(cluster)
 
 
 def build(commit, programs=("keyway-proxy", "keyway-meta")):
     """Returns the directory that holds the commit's release binaries. Builds them in build-baseline/ on first use."""
-    root = os.path.join(harness.REPO, "build-baseline", commit)
+    root = os.path.join(ROOT, commit)
     source, output = os.path.join(root, "src"), os.path.join(root, "build")
     if all(os.path.exists(os.path.join(output, "bin", name.replace("-module", ".so"))) for name in programs):
         return os.path.join(output, "bin")

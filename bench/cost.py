@@ -90,7 +90,7 @@ def check_cost(name, figure, found, baseline, allowed):
 def running(meters, earlier_bin=None):
     """Starts one cluster and an instrumented proxy for each meter class, then the proxy in `earlier_bin` if it is set."""
     with contextlib.ExitStack() as stack:
-        cluster = measure.cluster()
+        cluster = measure.cluster(replicas=0)  # only the proxy is measured
         stack.callback(cluster.stop)
         proxies = []
         for meter in meters:

@@ -62,7 +62,7 @@ class Keyway(Target):
 
     def __init__(self):
         super().__init__()
-        self.cluster = measure.cluster(SHARDS, 1, node_timeout=2000)
+        self.cluster = measure.cluster(SHARDS, node_timeout=2000)
         self.meta = meta_harness.MetaCluster(3, {**meta_harness.FROZEN_IS_LOST, "election-timeout": 300, "loglevel": self.loglevel})
         self.meta.attach(self.cluster)
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret, "loglevel": self.loglevel}
@@ -124,7 +124,7 @@ class Redis(Target):
 
     def __init__(self):
         super().__init__()
-        self.cluster = measure.cluster(SHARDS, 1, node_timeout=self.node_timeout, config=self.SETTINGS)
+        self.cluster = measure.cluster(SHARDS, node_timeout=self.node_timeout, config=self.SETTINGS)
 
     @staticmethod
     def version():

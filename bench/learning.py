@@ -49,12 +49,12 @@ class System:
     """One of SYSTEMS."""
 
     def __init__(self, name, round_trip=0, counted=False):
-        self.keyway = name != PLAIN and transaction_costs.Keyway(harness.bin_path(""), round_trip=round_trip, counted=counted, learns=True)
+        self.keyway = name != PLAIN and transaction_costs.Keyway(harness.bin_path(""), round_trip=round_trip, counted=3 * counted, learns=True)
         if self.keyway:
             self.keyway.client.ok("KEYWAY", "CONFIG", "SET", "family-learning", "auto" if name == KEYWAY else "off")
             self.nodes, self.client, self.port = self.keyway.primaries, self.keyway.client, self.keyway.proxy.port
         else:
-            server = harness.Server(module=False, **({"machine": lease.Counted("")} if counted else {})).start()
+            server = measure.PlainServer(machines=[lease.Counted("")] * counted).start()
             self.nodes, self.client = [server], server.client(timeout=120)
             self.port = DelayRelay(server.port, round_trip / 2).listener.getsockname()[1] if round_trip else server.port
 

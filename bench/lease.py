@@ -34,15 +34,15 @@ class Counted(harness.Machine):
 
 
 def instructions(node, periodic=PERIODIC):
-    """Returns the count since the previous call, and its periodic part."""
+    """Returns the count since the previous call, and its periodic part. Pass None to skip that part, which is slow."""
     subprocess.run(["vgdb", "--pid=%d" % node.proc.pid, "dump"], check=True, capture_output=True)
     (path,) = [os.path.join(node.dir, name) for name in os.listdir(node.dir) if name.startswith("callgrind.")]
     with open(path) as f:
         count = cost_meter.summary(f.read())
     argv = ["callgrind_annotate", "--inclusive=yes", "--auto=no", "--threshold=100", path]
-    calls = subprocess.run(argv, check=True, capture_output=True, text=True).stdout
+    costs = periodic.findall(subprocess.run(argv, check=True, capture_output=True, text=True).stdout) if periodic else []
     os.unlink(path)
-    return count, sum(int(cost.replace(",", "")) for cost in periodic.findall(calls))
+    return count, sum(int(cost.replace(",", "")) for cost in costs)
 
 
 def per_idle_second(node):

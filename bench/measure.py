@@ -15,13 +15,37 @@ import time
 import harness
 
 
-# The benchmarks compare Keyway with servers that persist nothing, and with proxies and load generators that do not log in.
-NODE_CONFIG = {**harness.NO_PERSISTENCE, **harness.ANONYMOUS_ACCESS}
+# The only addition to the production settings: other proxies and the load generators do not log in.
+NODE_CONFIG = harness.ANONYMOUS_ACCESS
+PLAIN_CONFIG = {"appendonly": "yes", "appendfsync": "everysec"}
 
 
-def cluster(primaries=3, replicas=0, node_timeout=None, config=None, **options):
-    """Returns a harness.Cluster with NODE_CONFIG."""
+def cluster(primaries=3, replicas=1, node_timeout=None, config=None, **options):
+    """Returns a harness.Cluster with the production settings. Omit the replicas only if the figure does not depend on the nodes."""
     return harness.Cluster(primaries, replicas, node_timeout, {**NODE_CONFIG, **(config or {})}, **options)
+
+
+class PlainServer(harness.Server):
+    """A standalone server to compare with. Like a shard, it has an append-only file and a replica."""
+
+    def __init__(self, config=None, replicas=1, machines=()):
+        primary, *others = [*machines, *[harness.LOCAL] * (1 + replicas)][: 1 + replicas]
+        super().__init__(config={**PLAIN_CONFIG, **(config or {})}, machine=primary)
+        self.replicas = [harness.Server(config=PLAIN_CONFIG, machine=machine) for machine in others]
+
+    def start(self):
+        super().start()
+        for replica in self.replicas:
+            replica.start()("REPLICAOF", harness.HOST, self.port)
+        with self.client() as client:
+            commands = [("SET", "synced", ""), ("DEL", "synced"), ("WAIT", len(self.replicas), 100)]
+            harness.wait_until(lambda: client.pipeline(commands)[-1] == len(self.replicas), 60, "the plain server's replicas")
+        return self
+
+    def kill(self, *args):
+        for replica in self.replicas:
+            replica.kill(*args)
+        super().kill(*args)
 
 
 def cpu_seconds(pids):

@@ -70,10 +70,10 @@ class Keyway:
 
     def __init__(self, cluster, fresh, tag):
         self.cluster, self.fresh, self.tag = cluster, fresh, tag
-        self.meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS, start=False)
+        self.meta = meta_harness.MetaCluster(1, baseline.meta_directives(self.directory), start=False)
         self.meta.nodes[0].program = self.program("keyway-meta")
         self.meta.start().wait_format_level()
-        self.meta.attach(cluster)
+        baseline.attach(self.meta, cluster)
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
         self.proxy = harness.Proxy(None, settings, program=self.program("keyway-proxy"))
 
@@ -270,19 +270,20 @@ def timed_migration(method, target):
 def measure_once(row, method_class, options, rates):
     """Migrates on a new cluster. `rates` keeps the request rate of each row, so that all methods get the same load."""
     with contextlib.ExitStack() as stack:
-        cluster = measure.cluster(3, 0, GOSSIP_MS, program=row.server)
+        cluster = measure.cluster(3, 1, GOSSIP_MS, program=row.server)
         stack.callback(cluster.stop)
+        primaries = cluster.nodes[:3]
         if row.tag:
             source = cluster.owner(harness.slot_of(row.tag))
-            target = cluster.nodes[cluster.nodes.index(source) - 1]
+            target = primaries[primaries.index(source) - 1]
         else:
             target = stack.enter_context(harness.Server(row.server, config=cluster.nodes[0].config, cluster=True))
             target.id = target("CLUSTER", "MYID").decode()
-        sources = [node for node in cluster.nodes if node is not target]
+        sources = [node for node in primaries if node is not target]
         for keys in row.sets:
             if isinstance(keys, data.MixedValues) and not keys.payloads:
                 keys.create_templates(cluster.nodes[0])
-            data.on_each(keys.fill, cluster.nodes)
+            data.on_each(keys.fill, primaries)
         method = method_class(cluster, target, row.tag)
         stack.callback(method.close)
         probe, chunks, quiet = Probe(method.proxy, row), [], None
@@ -342,7 +343,7 @@ def create_row(name, options):
 
 def one_slot_ms():
     """Returns the median time to migrate an idle slot of 100 small keys, with RESHARD and with raw Redis commands."""
-    cluster, times = measure.cluster(3, 0, GOSSIP_MS), {"keyway": [], "bare": []}
+    cluster, times = measure.cluster(3, 1, GOSSIP_MS), {"keyway": [], "bare": []}
     tool = Keyway(cluster, None, None)
     source, target = cluster.nodes[:2]
     try:

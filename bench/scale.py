@@ -66,7 +66,7 @@ class System:
 
     def __init__(self, stack, shards, replicas, proxies, **settings):
         self.shards, self.nodes = shards, start_shards(stack, shards, replicas)
-        self.meta = stack.enter_context(meta_harness.MetaCluster(1, {"down-after": 10000, **meta_harness.LONG_TIMEOUTS}))
+        self.meta = stack.enter_context(meta_harness.MetaCluster(1, {"down-after": 10000, **baseline.meta_directives()}))
         self.leader = self.meta.leader()
         self.leader.keyway("ATTACH", self.nodes[0]("CLUSTER", "NODES"))
         self.wait_in_sync()
@@ -229,7 +229,7 @@ def run_stand_ins(options):
         wait_until(lambda: call(proxy, "GET", "x") is None, 120, "the proxy to route a request")
         yield from cost("Proxy without the metadata service", nodes, proxy)
         proxy.kill()
-        meta = meta_harness.MetaCluster(1, {"failover": "no", "down-after": 10000, **meta_harness.LONG_TIMEOUTS})
+        meta = meta_harness.MetaCluster(1, {"failover": "no", "down-after": 10000, **baseline.meta_directives()})
         leader = meta.leader()
         stack.callback(leader.kill)
         leader.keyway("ATTACH", stand_ins.as_seen_by(nodes.table, nodes.addresses[0]))

@@ -83,7 +83,7 @@ BUILTIN = [
 
 
 class Backend:
-    """A set of Redis servers and the data that they hold."""
+    """A set of Redis primaries and the data that they hold."""
 
     def __init__(self, nodes, is_cluster):
         self.nodes, self.is_cluster = nodes, is_cluster
@@ -114,11 +114,11 @@ class Backend:
 def start_backend(name, stack):
     settings = {"maxclients": str(CLIENTS)}
     if name == "cluster":
-        cluster = measure.cluster(3, 0, node_timeout=15000, config=settings)
+        cluster = measure.cluster(node_timeout=15000, config=settings)
         stack.callback(cluster.stop)
-        return Backend(cluster.nodes, True)
+        return Backend(cluster.nodes[:3], True)
     count = {"three": 3, "one": 1, "nobody": 0}[name]
-    return Backend([stack.enter_context(harness.Server(config=settings)) for _ in range(count)], False)
+    return Backend([stack.enter_context(measure.PlainServer(settings)) for _ in range(count)], False)
 
 
 def fill(template, values, nodes):

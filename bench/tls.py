@@ -90,7 +90,7 @@ def main(args):
     ca, node_port, proxy_port = Authority(), harness.free_port(), harness.free_port()
     certificate = ca.issue("server")
     tls = {"tls-cert-file": certificate.cert, "tls-key-file": certificate.key, "tls-auth-clients": "no", "tls-ciphersuites": SUITE}
-    cluster = measure.cluster(1, config={"tls-port": node_port, **tls})
+    cluster = measure.cluster(1, 0, config={"tls-port": node_port, **tls})  # only TLS is measured
     node, proxy = cluster.nodes[0], harness.Proxy(cluster, {"workers": 1, "tls-port": proxy_port, **tls})
     columns = {
         "Keyway": (proxy.pid, proxy_port, ca),

@@ -35,28 +35,39 @@ IDLE_QUEUES = ["queue%d" % number for number in range(7)]
 
 
 class Keyway:
-    """Three shards, a metadata node and a proxy. `round_trip` seconds are added in front of each primary."""
+    """Three shards, a metadata node and proxies. `round_trip` seconds are added in front of each primary.
 
-    def __init__(self, bin_dir, replicas=0, round_trip=0, counted=False, family=None, workers=1, learns=False):
+    The first `counted` nodes run under callgrind, and the primaries come first. `directives` are those of the proxies.
+    """
+
+    def __init__(self, bin_dir, replicas=1, round_trip=0, counted=0, family=None, workers=1, learns=False, proxies=1, directives=None):
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
-            self.cluster = measure.cluster(3, replicas, 60000, **({"machines": [lease.Counted(bin_dir)] * 3} if counted else {}))
+            self.cluster = measure.cluster(3, replicas, 60000, machines=[lease.Counted(bin_dir)] * counted + [harness.LOCAL] * 6)
             self.primaries = self.cluster.nodes[:3]
-            for node in self.primaries if round_trip else ():
-                self.add_distance(node, round_trip)
-            self.meta = meta_harness.MetaCluster(1, {"move-together-for": 600 if learns else 0, **meta_harness.LONG_TIMEOUTS})
-            with mock.patch.object(self.meta, "wait_in_sync") if BASELINE in bin_dir else contextlib.nullcontext():  # it has no such set
-                self.meta.attach(self.cluster)
+            if round_trip:
+                self.add_distance(round_trip)
+            self.meta = meta_harness.MetaCluster(1, {"move-together-for": 600 if learns else 0, **baseline.meta_directives()})
+            baseline.attach(self.meta, self.cluster)
             settings = {"workers": workers, "request-timeout": 60000, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
-            self.proxy = harness.Proxy(None, settings)
-        self.client = self.proxy.client(timeout=120)
-        harness.wait_until(lambda: self.client("SMOVE", "{a}y", "{b}y", "x") == 0, 60, "cross-slot writes to be enabled")
+            self.proxies = [harness.Proxy(None, {**settings, **(directives or {})}) for _ in range(proxies)]
+        clients = [proxy.client(timeout=120) for proxy in self.proxies]
+        harness.wait_until(lambda: all(c("SMOVE", "{a}y", "{b}y", "x") == 0 for c in clients), 60, "cross-slot writes to be enabled")
+        self.proxy, self.client = self.proxies[0], clients[0]
         if family:
             self.client.ok("KEYWAY", "FAMILY", "SET", *family)
 
-    def add_distance(self, node, round_trip):
-        port = DelayRelay(node.port, round_trip / 2).listener.getsockname()[1]
-        node("CONFIG", "SET", "cluster-announce-port", port)
-        harness.wait_until(lambda: all(b":%d@" % port in other("CLUSTER", "NODES") for other in self.cluster.nodes), 90, "the new port")
+    def add_distance(self, round_trip):
+        """The proxies, the metadata node and the replicas all follow the announced ports."""
+        ports = self.relay_ports = [DelayRelay(node.port, round_trip / 2).listener.getsockname()[1] for node in self.primaries]
+        for node, port in zip(self.primaries, ports):
+            node("CONFIG", "SET", "cluster-announce-port", port)
+
+        def follows(node):
+            link = node.info("replication")
+            is_linked = link["role"] == "master" or (int(link["master_port"]) in ports and link["master_link_status"] == "up")
+            return is_linked and all(b":%d@" % port in node("CLUSTER", "NODES") for port in ports)
+
+        harness.wait_until(lambda: all(map(follows, self.cluster.nodes)), 90, "the new ports")
 
     def run(self, commands, count):
         """Returns the time of each repetition, in milliseconds."""
@@ -69,7 +80,8 @@ class Keyway:
         return times
 
     def close(self):
-        self.proxy.stop()
+        for proxy in self.proxies:
+            proxy.stop()
         self.meta.close()
         self.cluster.stop()
 
@@ -105,7 +117,7 @@ def bullmq(database):
         harness.ensure_node_packages()
         if system:
             return per_job(system.proxy.port, system.primaries)
-        with harness.Server(module=False, machine=lease.Counted("")) as plain:
+        with measure.PlainServer(machines=[lease.Counted("")]) as plain:
             return per_job(plain.port, [plain])
 
     return sample
@@ -142,7 +154,7 @@ def pop_backlog(system):
 
     if system:
         return rate(system.client, system.proxy.port)
-    with harness.Server(module=False) as plain, plain.client() as client:
+    with measure.PlainServer() as plain, plain.client() as client:
         return rate(client, DelayRelay(plain.port, 0.00025).listener.getsockname()[1])
 
 
@@ -177,29 +189,28 @@ def wake_worker(system):
 
     if system:
         return per_job(system.proxy, system.cluster.nodes)
-    with harness.Server(module=False) as plain:
-        return per_job(plain, [plain])
+    with measure.PlainServer() as plain:
+        return per_job(plain, [plain, *plain.replicas])
 
 
 # ID: (title, the options of Keyway, a function that takes one sample, the target ratio to the baseline)
 ROWS = {
-    "cost-script": ("Two-shard script, node instructions", {"counted": True}, instructions(SCRIPT), 0.25),
-    "cost-multi": ("Two-shard MULTI, node instructions", {"counted": True}, instructions(MULTI), 0.125),
+    "cost-script": ("Two-shard script, node instructions", {"counted": 3}, instructions(SCRIPT), 0.25),
+    "cost-multi": ("Two-shard MULTI, node instructions", {"counted": 3}, instructions(MULTI), 0.125),
     "cost-tokens": ("Scripts on unrelated prefixes at 0.5 ms, per second", {"round_trip": 0.0005}, unrelated_scripts, 10),
-    "cost-distance": ("Transfer at 2 ms with replicas, ms", {"replicas": 1, "round_trip": 0.002}, lambda s: statistics.median(s.run(SCRIPT, 30)), 0.5),
+    "cost-distance": ("Transfer at 2 ms, ms", {"round_trip": 0.002}, lambda s: statistics.median(s.run(SCRIPT, 30)), 0.5),
     "cost-unlink": ("UNLINK of 1,000 keys in a script, ms", {}, loop("UNLINK", 1000), 0.05),
     "cost-get": ("GET of 1,000 keys in a script, ms", {}, loop("GET", 1000), 0.05),
     "cost-long-loop": ("UNLINK of 20,000 keys in a script, ms", {}, loop("UNLINK", 20000), None),  # too slow for the baseline
-    "cost-bullmq-family": ("BullMQ in a family, node instructions per job", {"counted": True, "family": FAMILY}, bullmq(0), 1.8),
-    "cost-bullmq-database": ("BullMQ in database 3, node instructions per job", {"counted": True}, bullmq(3), 1.25),
+    "cost-bullmq-family": ("BullMQ in a family, node instructions per job", {"counted": 3, "family": FAMILY}, bullmq(0), 1.8),
+    "cost-bullmq-database": ("BullMQ in database 3, node instructions per job", {"counted": 3}, bullmq(3), 1.25),
     "cost-pops": ("BRPOP on three shards, 32 clients at 0.5 ms, per second", {"round_trip": 0.0005}, pop_backlog, 20),
     "cost-pops-threads": ("BRPOP with four proxy workers, per second", {"round_trip": 0.0005, "workers": 4}, pop_backlog, 20),
     "cost-wake": ("Waking one of ten clients on seven queues, node commands", {}, wake_worker, 40),
-    "cost-wake-replicas": ("Waking a client with replicas, node commands", {"replicas": 1}, wake_worker, 40),
     "cost-wake-threads": ("Waking a client with four proxy workers, node commands", {"workers": 4}, wake_worker, 40),
 }
 RELATIVE_TO_PLAIN = ("cost-bullmq-family", "cost-bullmq-database")
-ABSOLUTE = ("cost-wake", "cost-wake-replicas", "cost-wake-threads")  # the target is a limit for Keyway's own figure
+ABSOLUTE = ("cost-wake", "cost-wake-threads")  # the target is a limit for Keyway's own figure
 WITH_PLAIN = (*RELATIVE_TO_PLAIN, *ABSOLUTE, "cost-pops", "cost-pops-threads")
 
 

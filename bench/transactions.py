@@ -106,16 +106,16 @@ class Failed(Exception):
 class System:
     """A server under test: a standalone Redis, or the version of Keyway in `bin_dir` with its own cluster."""
 
-    def __init__(self, name, bin_dir=None, replicas=0):
+    def __init__(self, name, bin_dir, replicas):
         self.name = name
         if bin_dir is None:
-            self.endpoint = harness.Server().start()
+            self.endpoint = measure.PlainServer(replicas=replicas).start()
             self.pids = {"proxy": [], "nodes": [self.endpoint.proc.pid]}
         else:
             with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
                 cluster = measure.cluster(3, replicas, 60000, module=name == KEYWAY)
-                meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
-                meta.attach(cluster)
+                meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **baseline.meta_directives()})
+                baseline.attach(meta, cluster)
                 settings = {"workers": 1, "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
                 self.endpoint = harness.Proxy(None, settings)
             self.pids = {"proxy": [self.endpoint.pid], "nodes": [node.proc.pid for node in cluster.nodes[:3]]}
@@ -145,7 +145,7 @@ class Run:
 
     def __init__(self, options):
         self.options = options
-        self.systems = [System(KEYWAY, harness.bin_path(""), options.replicas), System(REDIS)]
+        self.systems = [System(KEYWAY, harness.bin_path(""), options.replicas), System(REDIS, None, options.replicas)]
         if options.baseline:
             self.systems.insert(1, System(BASELINE, baseline.build(BASELINE), options.replicas))
         self.names = [system.name for system in self.systems]
@@ -370,7 +370,7 @@ def parse(args):
     parser.add_argument("--rounds", type=int, help="Run this many rounds (default: 5)")
     parser.add_argument("--seconds", type=float, help="Measure for this many seconds, and queues three times as long (default: 0.5)")
     parser.add_argument("--timeout", type=float, default=15, help="Give up on a measurement after this many extra seconds (default: 15)")
-    parser.add_argument("--replicas", type=int, default=0, help="Start this many replicas per shard (default: 0)")
+    parser.add_argument("--replicas", type=int, default=1, help="Start this many replicas per shard (default: 1)")
     parser.add_argument("--baseline", action="store_true", help="Also build and run the earlier commits")
     options = parser.parse_args(args)
     options.rounds = options.rounds or (1 if options.quick else 5)
