@@ -7,11 +7,13 @@ import os
 import signal
 import socket
 import subprocess
+import time
 import unittest
 
 import pytest
 
 import harness
+from delay_relay import DelayRelay
 
 pytestmark = pytest.mark.release_only
 
@@ -111,6 +113,17 @@ class Bench(unittest.TestCase):
         self.assertRegex(done.stdout, r"\| Transfer, two shards: Redis CPU time relative to a hash tag \| ≤ 7 \| \d")
         self.assertRegex(done.stdout, r"\| Laravel, no backlog \| jobs/s \| \d")
 
+    def test_contention(self):
+        done = self.bench(RUN, "contention", "--quick", "--no-baseline", "--seconds", "0.5", "--only", "board-rate,board-read,several,limiter,multi,loop")
+        self.assertNothingLeft()
+        self.assertEqual(done.stderr, "")
+        rows = table_rows(done.stdout, "Shared keys")
+        self.assertEqual(len(rows), 7)
+        for row in rows.values():
+            self.assertRegex(row["Keyway"] + " " + row["Plain server"], r"^[\d.,]+ [\d.,]+$")
+        self.assertEqual((rows["limiter"]["Target"], rows["limiter"]["Verdict"]), ("≥ 10 ×", "unknown"))
+        self.assertIn(rows["loop"]["Verdict"], ("met", "**missed**"))
+
     def test_interrupt_keeps_completed_rounds(self):
         """Ctrl-C stops every process and keeps the completed rounds."""
         argv = self.argv("--rounds", "1000", "--only", "get", "--targets", "keyway,plain")
@@ -137,8 +150,21 @@ class Bench(unittest.TestCase):
             done = self.bench(*self.argv(*args), code=1)
             self.assertIn(message, done.stderr)
         self.assertIn("Unknown command 'nonesuch'", self.bench(RUN, "nonesuch", code=1).stderr)
-        for args in (["--help"], ["proxies", "--help"], ["large", "--help"], ["scale", "--help"]):
+        for args in (["--help"], ["proxies", "--help"], ["large", "--help"], ["scale", "--help"], ["contention", "--help"]):
             self.assertIn("usage", self.bench(RUN, *args).stdout)
+
+
+class Relay(unittest.TestCase):
+    def test_delays_do_not_add_up(self):
+        """The data takes at least 64 reads, so a relay that sleeps after each one needs 32 seconds."""
+        size = 64 * 65536
+        with socket.create_server((harness.HOST, 0)) as listener:
+            relay = DelayRelay(listener.getsockname()[1], 0.5)
+            with relay.listener, socket.create_connection(relay.listener.getsockname()) as near, listener.accept()[0] as far:
+                began = time.monotonic()
+                harness.Worker(near.sendall, bytes(size))
+                self.assertEqual(len(far.recv(size, socket.MSG_WAITALL)), size)
+                self.assertTrue(0.5 <= time.monotonic() - began < 16)
 
 
 class Floor(unittest.TestCase):

@@ -1,0 +1,470 @@
+"""
+Measure cross-slot writes on a shared key, next to commit 765f4c56 and a plain server.
+
+Keyway gets three shards, a metadata node, and two proxies with two workers each. Every primary has a replica and an
+append-only file. Slots are never co-located. Times are in round trips (RT) of a relay that adds 10 ms in front of each
+primary, and costs are in instructions, so the host's speed matters little. The systems take turns in every round, and
+results are medians. The exit status is 1 if Keyway returns an error or a wrong result.
+
+  ./dev bench contention
+  ./dev bench contention --quick --no-baseline --only board-rate,limiter
+"""
+
+import argparse
+import collections
+import contextlib
+import itertools
+import os
+import statistics
+import subprocess
+import sys
+import time
+from typing import Callable, NamedTuple
+
+import baseline
+import harness
+import lease
+import measure
+import transaction_costs
+from delay_relay import DelayRelay
+from transactions import print_table, ratio
+
+KEYWAY, BASELINE, PLAIN = "Keyway", "765f4c56", "Plain server"
+CLIENTS = 50
+IOREDIS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "contention_ioredis.js")
+LIMITER = """
+local counts = {}
+for i, key in ipairs(KEYS) do
+    counts[i] = redis.call('INCR', key)
+    redis.call('EXPIRE', key, 600)
+    if counts[i] > tonumber(ARGV[i]) then return 0 end
+end
+return counts[2]
+"""
+SERIAL = itertools.count(1)  # Every operation has its own user, and every sample has its own shared keys.
+
+# The options of System. The fourth counted node is the replica of the first shard.
+DISTANT = {"is_distant": True}
+UNREPLICATED = {"is_distant": True, "replicas": 0}
+COUNTED = {"counted": 4}
+
+
+class Failed(Exception):
+    """A system returned an error or a wrong result."""
+
+
+def expect(actual, expected):
+    if actual != expected:
+        raise Failed("expected %.100r, but got %.200r" % (expected, actual))
+
+
+class System:
+    """The build of Keyway in `bin_dir`, or a plain server if that is None."""
+
+    def __init__(self, bin_dir, options, replicas=1, is_distant=False, counted=0):
+        self.options, round_trip = options, is_distant * options.round_trip / 1000
+        if bin_dir:
+            keyway = transaction_costs.Keyway(bin_dir, replicas, round_trip, counted, workers=2, proxies=2, directives={"request-timeout": None})
+            self.primaries, self.replicas, self.close = keyway.primaries, keyway.cluster.nodes[3:], keyway.close
+            self.ports = [proxy.port for proxy in keyway.proxies]
+            self.relay_port = round_trip and keyway.relay_ports[0]
+        else:
+            server = measure.PlainServer(replicas=replicas, machines=[lease.Counted("")] * counted).start()
+            self.primaries, self.replicas, self.close = [server], server.replicas, server.kill
+            self.relay_port = round_trip and DelayRelay(server.port, round_trip / 2).listener.getsockname()[1]
+            self.ports = [self.relay_port or server.port]
+        self.client = self.connect()
+        for node in self.primaries if counted else ():
+            node("CONFIG", "SET", "slowlog-log-slower-than", 10**7)  # every step is slow under callgrind
+
+    def connect(self, number=0):
+        return harness.Client(self.ports[number % len(self.ports)], timeout=120)
+
+    def round_trip_s(self):
+        """Includes the relay's own overhead."""
+        with harness.Client(self.relay_port) as client:
+            return statistics.median(seconds_of(client.ok, "PING") for _ in range(9))
+
+
+# ---- Workloads. Calling one runs a single operation and checks its reply. verify() checks the data afterward.
+
+
+def multi(commands):
+    return [("MULTI",), *commands, ("EXEC",)]
+
+
+def execute(client, commands):
+    reply = client.pipeline(multi(commands))[-1]
+    if not isinstance(reply, list):
+        raise Failed(repr(reply))
+    return reply
+
+
+class Board:
+    def __init__(self):
+        self.key = "board:%d" % next(SERIAL)
+
+    def __call__(self, client):
+        user = next(SERIAL)
+        commands = [("HSET", "user:%d" % user, "score", user), ("XADD", "history:%d" % user, "*", "score", user), ("ZADD", self.key, user, user)]
+        expect([bytes if isinstance(reply, bytes) else reply for reply in execute(client, commands)], [1, bytes, 1])
+
+    def verify(self, client, count):
+        expect(client("ZCARD", self.key), count)
+
+
+class SeveralBoards:
+    """The boards are on three shards. In any serial order, they all return the same total."""
+
+    def __init__(self):
+        self.keys = ["{%s}board:%d" % (tag, next(SERIAL)) for tag in transaction_costs.QUEUES]
+
+    def __call__(self, client):
+        replies = execute(client, [("HSET", "user:%d" % next(SERIAL), "score", 1), *[("ZINCRBY", key, 1, "team") for key in self.keys]])
+        expect(replies, [1] + [replies[1]] * len(self.keys))
+
+    def verify(self, client, count):
+        expect([client("ZSCORE", key, "team") for key in self.keys], [b"%d" % count] * len(self.keys))
+
+
+class Limiter:
+    def __init__(self):
+        self.key, self.totals, self.users = "limit:all:%d" % next(SERIAL), [], []
+
+    def __call__(self, client):
+        user = "limit:user:%d" % next(SERIAL)
+        total = client("EVAL", LIMITER, 2, user, self.key, 100, 10**9)
+        if not isinstance(total, int):
+            raise Failed(repr(total))
+        self.totals.append(total)
+        self.users.append(user)
+
+    def verify(self, client, count):
+        expect(sorted(self.totals), list(range(1, count + 1)))
+        expect(set(client("MGET", *self.users)), {b"1"})
+
+
+class Pipeline:
+    """The default pipeline of redis-py, which is a MULTI. No key is shared."""
+
+    def __init__(self, size):
+        self.size = size
+
+    def __call__(self, client):
+        number = next(SERIAL)
+        expect(execute(client, [("SET", "item:%d:%d" % (number, i), "x" * 64) for i in range(self.size)]), [b"OK"] * self.size)
+
+    def verify(self, client, count):
+        pass
+
+
+# ---- Meters
+
+
+def seconds_of(function, *args):
+    began = time.perf_counter()
+    function(*args)
+    return time.perf_counter() - began
+
+
+class Load:
+    """Runs a workload on connections that alternate between the proxies. Leaving the with block checks the results."""
+
+    def __init__(self, system, workload, clients=CLIENTS):
+        self.workload = workload
+        self.clients = [system.connect(number) for number in range(clients)]
+        self.finished, self.errors = [], []
+
+    def start(self, seconds):
+        self.deadline = time.monotonic() + seconds
+        self.workers = [harness.Worker(self.repeat, client) for client in self.clients]
+        return self
+
+    def repeat(self, client):
+        while True:
+            try:
+                self.workload(client)
+                self.finished.append(time.monotonic())
+            except Failed as error:
+                self.errors.append(error)
+            if time.monotonic() > self.deadline:
+                return
+
+    def wait(self):
+        """Returns the number of operations that have succeeded so far."""
+        for worker in self.workers:
+            worker.finish(300)
+        return len(self.finished)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, kind, *_):
+        try:
+            if kind is None and self.errors:
+                raise Failed("%d of %d requests: %s" % (len(self.errors), len(self.errors) + len(self.finished), self.errors[0]))
+            if kind is None:
+                self.workload.verify(self.clients[0], len(self.finished))
+        finally:
+            for client in self.clients:
+                client.close()
+
+
+def net_cost(nodes, read, work, idle_s):
+    """Returns what each operation adds to the nodes' counters, beyond timers and polling. work() returns their number.
+
+    read(node) returns the increase since its previous call.
+    """
+
+    def read_all():
+        return [(read(node), time.monotonic()) for node in nodes]
+
+    first = read_all()
+    time.sleep(idle_s)
+    second = read_all()
+    count = work()
+    total = 0
+    for (_, idle_began), (idle, began), (busy, ended) in zip(first, second, read_all()):
+        total += busy - idle * (ended - began) / (began - idle_began)
+    return total / count
+
+
+def instructions(system, nodes, work):
+    return net_cost(nodes, lambda node: lease.instructions(node, None)[0], work, system.options.seconds / 2)
+
+
+# ---- Rows. Each function takes one sample on a system.
+
+
+def rate(new_workload):
+    """Skips the first quarter of the time, in which the proxies find the hot key."""
+
+    def sample(system):
+        round_trip_s, seconds = system.round_trip_s(), system.options.seconds
+        with Load(system, new_workload()) as load:
+            load.start(seconds * 4 / 3).wait()
+            return sum(load.deadline - seconds < at <= load.deadline for at in load.finished) / seconds * round_trip_s
+
+    return sample
+
+
+def read_latency(system):
+    round_trip_s, board, times = system.round_trip_s(), Board(), []
+    with Load(system, board) as load:
+        load.start(system.options.seconds * 4 / 3)
+        time.sleep(system.options.seconds / 3)
+        while not times or time.monotonic() < load.deadline:
+            times.append(seconds_of(system.client.ok, "ZSCORE", board.key, 1))
+        load.wait()
+    return statistics.median(times) / round_trip_s
+
+
+def load_instructions(new_workload, clients):
+    def sample(system):
+        with Load(system, new_workload(), clients) as load:
+            warm_up = load.start(system.options.seconds / 4).wait()
+            return instructions(system, system.primaries, lambda: load.start(system.options.seconds).wait() - warm_up)
+
+    return sample
+
+
+def pipelined_seconds(system, count):
+    """Returns the time of `count` MULTIs in one write. Each has unrelated keys on all three shards."""
+
+    def once():
+        slots = [[next(tags) for tags in TAGS] for _ in range(count)]
+        commands = [command for tags in slots for command in multi([("SET", "{%d}" % tag, 1) for tag in tags])]
+        began = time.perf_counter()
+        replies = system.client.pipeline(commands)
+        seconds = time.perf_counter() - began
+        expect(replies[4::5], [[b"OK"] * 3] * count)
+        return seconds
+
+    return statistics.median(once() for _ in range(5 if count == 1 else 1))
+
+
+def tags_on(shard):
+    return (tag for tag in itertools.count() if 3 * harness.slot_of(tag) // harness.SLOTS == shard)
+
+
+TAGS = [tags_on(shard) for shard in range(3)]
+
+
+def multi_latency(system):
+    return pipelined_seconds(system, 1) / system.round_trip_s()
+
+
+def pipelined_multis(system):
+    return pipelined_seconds(system, 50) / pipelined_seconds(system, 1)
+
+
+def ioredis(system):
+    harness.ensure_node_packages()
+    argv = ["node", IOREDIS, system.ports[0], system.options.seconds, next(SERIAL)]
+    done = subprocess.run(list(map(str, argv)), capture_output=True, text=True, timeout=120)
+    if done.returncode != 0:
+        raise Failed(done.stderr.strip()[-300:])
+    return float(done.stdout) * system.round_trip_s()
+
+
+def acknowledgment(role):
+    """Writes directly to the first primary, so that only the module differs between the systems."""
+
+    def sample(system):
+        key, count = next(TAGS[0]), int(150 * system.options.seconds)
+
+        def work():
+            for _ in range(count):
+                expect(client.pipeline([("SET", key, "v"), ("WAIT", 1, 60000)]), [b"OK", 1])
+            return count
+
+        with system.primaries[0].client(timeout=120) as client:
+            return instructions(system, getattr(system, role)[:1], work)
+
+    return sample
+
+
+def large_pipeline_errors(system):
+    load = Load(system, Pipeline(1000))
+    with contextlib.suppress(Failed), load:
+        load.start(system.options.seconds).wait()
+    if load.errors:
+        print("1,000 keys: %s" % load.errors[0], file=sys.stderr)
+    return len(load.errors)
+
+
+def tagged_loop(system):
+    tag, keys = "tag:%d" % next(SERIAL), ["entry:%d" % next(SERIAL) for _ in range(100)]
+    system.client.ok("MSET", *[word for key in keys for word in (key, "x")])
+    system.client.ok("SADD", tag, *keys)
+    seconds = seconds_of(system.client.ok, "EVAL", transaction_costs.LOOP % "DEL", 1, tag)
+    expect(system.client("EXISTS", *keys), 0)
+    return seconds / system.round_trip_s()
+
+
+def node_commands(command):
+    def sample(system):
+        totals, count = collections.Counter(), 40
+
+        def read(node):
+            before, totals[node] = totals[node], int(node.info("stats")["total_commands_processed"])
+            return totals[node] - before
+
+        def work():
+            for _ in range(count):
+                system.client.ok(command)
+            return count * len(system.primaries)
+
+        system.client.ok("MSET", *[word for tags in TAGS for word in (next(tags), 1)])  # no shard is empty
+        return round(net_cost(system.primaries, read, work, system.options.seconds / 2))
+
+    return sample
+
+
+class Row(NamedTuple):
+    title: str
+    setup: dict
+    sample: Callable
+    relative_to: str = None  # The target is for the ratio to this system, or else for Keyway's own figure.
+    at_least: float = None
+    at_most: float = None
+    max_rounds: int = None
+
+
+ROWS = {
+    "board-rate": Row("Leaderboard `MULTI`, 50 clients, per RT", DISTANT, rate(Board), BASELINE, at_least=20),
+    "board-cost": Row("Leaderboard `MULTI`, node instructions", COUNTED, load_instructions(Board, CLIENTS), PLAIN, at_most=3.5),
+    "board-read": Row("`ZSCORE` on that leaderboard meanwhile, RT", DISTANT, read_latency, at_most=2),
+    "several": Row("`MULTI` with hot keys on three shards, 50 clients, per RT", DISTANT, rate(SeveralBoards), BASELINE),
+    "limiter": Row("Limiter script with a global key, 50 clients, per RT", DISTANT, rate(Limiter), BASELINE, at_least=10),
+    "multi-one": Row("One uncontended `MULTI`, RT", DISTANT, multi_latency, BASELINE),
+    "multi-pipelined": Row("50 `MULTI`s on one connection, time relative to one", DISTANT, pipelined_multis, at_most=2),
+    "ioredis-replicas": Row("ioredis, 100 callers, 2% `MULTI`s, requests per RT", DISTANT, ioredis, PLAIN, at_least=0.6),
+    "ioredis-alone": Row("ioredis without replicas, requests per RT", UNREPLICATED, ioredis, PLAIN),
+    "wait-primary": Row("`SET` and `WAIT`, instructions on the primary", COUNTED, acknowledgment("primaries"), BASELINE, at_most=0.3),
+    "wait-replica": Row("`SET` and `WAIT`, instructions on the replica", COUNTED, acknowledgment("replicas"), BASELINE, at_most=0.3),
+    "pipeline-cost": Row("`MULTI` of 100 keys, node instructions", COUNTED, load_instructions(lambda: Pipeline(100), 1), PLAIN, at_most=3.5),
+    "loop": Row("Script that deletes 100 tagged keys, RT", DISTANT, tagged_loop, at_most=20),
+    "keyspace-info": Row("`INFO`, commands per shard", DISTANT, node_commands("INFO"), at_most=3),
+    "keyspace-dbsize": Row("`DBSIZE`, commands per shard", DISTANT, node_commands("DBSIZE"), at_most=3),
+    "keyspace-randomkey": Row("`RANDOMKEY`, commands per shard", DISTANT, node_commands("RANDOMKEY"), at_most=3),
+    # This row is last, because it can leave a system with unfinished work.
+    "pipeline-errors": Row("`MULTI` of 1,000 keys, 50 clients, errors", DISTANT, large_pipeline_errors, at_most=0, max_rounds=1),
+}
+
+
+# ---- The run
+
+
+def measure_row(name, systems, options):
+    """Returns the median of each system, or None if a sample failed."""
+    samples = {system: [] for system in systems}
+    for number in range(min(options.rounds, ROWS[name].max_rounds or options.rounds)):
+        for system in [system for system in systems if samples[system] is not None][:: -1 if number % 2 else 1]:
+            try:
+                samples[system].append(ROWS[name].sample(systems[system]))
+            except (Failed, harness.ReplyError) as error:
+                samples[system] = None
+                print("%s, %s: %s" % (name, system, error), file=sys.stderr, flush=True)
+    return {system: values and statistics.median(values) for system, values in samples.items()}
+
+
+def figure(value):
+    return format(value, ",.0f" if value >= 100 or value == int(value) else ".1f" if value >= 10 else ".2f")
+
+
+def cells_of(name, medians):
+    row = ROWS[name]
+    cells = ["-" if system not in medians else "failed" if medians[system] is None else figure(medians[system]) for system in (KEYWAY, BASELINE, PLAIN)]
+    value = ratio(medians[KEYWAY], medians.get(row.relative_to)) if row.relative_to else medians[KEYWAY]
+    cells.append("%s × %s" % (figure(value), "plain" if row.relative_to == PLAIN else BASELINE) if row.relative_to and value is not None else "-")
+    if row.at_least is None and row.at_most is None:
+        return [row.title, "`%s`" % name, *cells, "-", "-"]
+    if value is None:
+        verdict = "**missed**" if medians[KEYWAY] is None else "unknown"
+    else:
+        verdict = "met" if (value <= row.at_most if row.at_least is None else value >= row.at_least) else "**missed**"
+    target = ("≤ %g" % row.at_most if row.at_least is None else "≥ %g" % row.at_least) + " ×" * bool(row.relative_to)
+    return [row.title, "`%s`" % name, *cells, target, verdict]
+
+
+def parse(args):
+    parser = argparse.ArgumentParser("./dev bench contention", description=__doc__, epilog="Rows:\n  " + "\n  ".join(ROWS),
+                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", metavar="ROW,...", default="", help="Run only the rows whose names start with one of these")
+    parser.add_argument("--quick", action="store_true", help="Run one short round. The verdicts are unreliable")
+    parser.add_argument("--rounds", type=int, metavar="N", help="Run N rounds (default: 3)")
+    parser.add_argument("--seconds", type=float, metavar="S", help="Measure each load for S seconds (default: 200 RT)")
+    parser.add_argument("--round-trip", type=float, default=10, metavar="MS", help="Add this delay; raise it on a busy host (default: 10)")
+    parser.add_argument("--no-baseline", action="store_true", help="Do not build and run commit " + BASELINE)
+    options = parser.parse_args(args)
+    options.rounds = options.rounds or (1 if options.quick else 3)
+    options.seconds = options.seconds or (100 if options.quick else 200) * options.round_trip / 1000
+    prefixes = tuple(options.only.split(","))
+    for prefix in prefixes:
+        if not any(name.startswith(prefix) for name in ROWS):
+            parser.error("no row starts with '%s'" % prefix)
+    options.rows = [name for name in ROWS if name.startswith(prefixes)]
+    return options
+
+
+def main(args):
+    options = parse(args)
+    sys.setswitchinterval(0.0005)  # The relays are threads of this process, and must not wait for the clients.
+    builds = {KEYWAY: harness.bin_path(""), PLAIN: None}
+    if not options.no_baseline:
+        builds[BASELINE] = baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"])
+    print("{date}, commit {commit}, Redis {redis}, {processors} CPUs ({processor})".format(**measure.host_info()), flush=True)
+    results = {}
+    for setup in (DISTANT, UNREPLICATED, COUNTED):
+        if names := [name for name in options.rows if ROWS[name].setup is setup]:
+            with contextlib.ExitStack() as stack:
+                systems = {name: stack.enter_context(contextlib.closing(System(build, options, **setup))) for name, build in builds.items()}
+                for name in names:
+                    if sys.stderr.isatty():
+                        print("Measuring %s..." % name, file=sys.stderr)
+                    results[name] = measure_row(name, systems, options)
+    header = ["Measurement", "ID", KEYWAY, BASELINE, PLAIN, "Ratio", "Target", "Verdict"]
+    print_table("Shared keys", header, [cells_of(name, results[name]) for name in options.rows])
+    if any(medians[KEYWAY] is None for medians in results.values()):
+        raise SystemExit(1)
