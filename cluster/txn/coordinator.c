@@ -232,7 +232,10 @@ static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
         "A node failed during this transaction. Nothing was changed. Keyway has not repeated "
         "the transaction, because it may have caused the failure.";
     bool is_contended = txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED;
-    if (txn->options.is_merged && (!is_contended || txn->wait.holder_is_parked)) (void)cancel(txn);
+    /* A garbled reply does not show that BEGIN has refused to run. */
+    bool may_have_run = txn->phase == KW_PHASE_BEGINNING && txn->status == KW_STATUS_ERROR &&
+                        kw_starts_with(txn->detail.data, txn->detail.len, "-ERR ");
+    if (txn->options.is_merged && !may_have_run && (!is_contended || txn->wait.holder_is_parked)) (void)cancel(txn);
     if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn, time);
     switch (txn->status) {
     case KW_STATUS_CONFLICT:

@@ -425,7 +425,9 @@ static bool has_results(const struct kw_txn *txn, size_t first, size_t count) {
 }
 
 bool kw_txn_append_results(const struct kw_txn *txn, size_t first, size_t count, struct kw_str *out) {
-    if (!(txn->attempt.committed || txn->summary.ran) || !has_results(txn, first, count)) return false;
+    /* A batch that only reads starts over if it loses a reply, and all results must come from the same attempt. */
+    bool is_final = txn->summary.ran || (txn->attempt.committed && txn->program.writes);
+    if (!is_final || !has_results(txn, first, count)) return false;
     for (const struct kw_txn_reply *result = txn->replies + first; count > 0; count--, result++)
         kw_str_append(out, txn->reply_bytes.data + result->offset, result->len);
     return true;

@@ -14,6 +14,7 @@
 
 enum {
     MAX_COPY_BYTES = 8192,
+    MIN_ABSOLUTE_TTL_MS = 100,
     MAX_CALLS = 256, /* each one restores the copy, so a long loop is faster on the key's own shard */
 };
 
@@ -67,12 +68,17 @@ void kw_copy_lock_key(kw_step *s, kw_text key) {
 
 /* ---- Using them */
 
+/* After a migration, a copied key can be on this shard. A call on the key itself would not see the deferred writes. */
 bool kw_copies_open(kw_hop *h) {
     kw_list fields = h->step->copies;
     for (size_t i = 0; i + 2 < fields.count; i += 3) {
         key_copy *copy = kw_table_put(&h->copies, &h->step->arena, fields.items[i], sizeof *copy);
         if (!kw_text_to_integer(fields.items[i + 1], &copy->expiry_ms)) return false;
         copy->payload = fields.items[i + 2];
+    }
+    for (size_t i = 0; i < h->step->keys.count; i++) {
+        key_copy *copy = kw_table_get(&h->copies, h->step->keys.items[i]);
+        if (copy) copy->payload = (kw_text){0};
     }
     return fields.count % 3 == 0;
 }
@@ -133,12 +139,15 @@ static bool sets_absolute_expiry(kw_list argv) {
     return is_one_of(argv.items[0], commands);
 }
 
-/* The TTL is relative and positive, because time stands still for the keys of a script. */
+/* A copy that is about to expire gets a relative, positive TTL, because time stands still for the keys of a script. */
 static bool restore(kw_step *s, const key_copy *copy, kw_text name) {
     if (copy->payload.length == 0) return true;
     long long now_ms = s->server->now_ms();
     long long ttl_ms = copy->expiry_ms < 0 ? 0 : copy->expiry_ms > now_ms ? copy->expiry_ms - now_ms : 1;
-    kw_list argv = LIST(TEXT("RESTORE"), name, kw_arena_integer(&s->scratch, ttl_ms), copy->payload, TEXT("REPLACE"));
+    bool is_absolute = ttl_ms > MIN_ABSOLUTE_TTL_MS;
+    kw_text ttl = kw_arena_integer(&s->scratch, is_absolute ? copy->expiry_ms : ttl_ms);
+    kw_list argv = LIST(TEXT("RESTORE"), name, ttl, copy->payload, TEXT("REPLACE"), TEXT("ABSTTL"));
+    argv.count -= !is_absolute;
     return !kw_reply_is_error(s->server->call(&s->scratch, argv, KW_CALL_LOCAL));
 }
 
@@ -154,7 +163,7 @@ static void defer(kw_hop *h, key_copy *copy, kw_list argv, kw_text temporary) {
 bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply) {
     kw_step *s = h->step;
     if (h->journal.is_emulating || call->keys.count != 1 || call->argv.count < 2 ||
-        !kw_text_equals(call->argv.items[1], call->keys.items[0]) || (call->writes && !is_repeatable(call->name)))
+        call->argv.items[1].bytes != call->keys.items[0].bytes || (call->writes && !is_repeatable(call->name)))
         return false;
     key_copy *copy = kw_table_get(&h->copies, call->keys.items[0]);
     kw_text temporary = kw_slot_key(&s->scratch, h->entry_slot, "tmp:1", TEXT(""));
@@ -164,10 +173,12 @@ bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply) {
     argv[1] = temporary;
     unsigned flags = KW_CALL_CLIENT | KW_CALL_LOCAL | (h->resp == 3 ? KW_CALL_RESP3 : 0);
     *reply = s->server->call(&s->scratch, (kw_list){argv, call->argv.count}, flags | (call->writes ? 0 : KW_CALL_READ));
-    if (call->writes && !kw_reply_is_error(*reply))
+    bool fails = kw_reply_is_error(*reply);
+    bool names_copy = fails && memmem(reply->bytes, reply->length, temporary.bytes, temporary.length);
+    if (call->writes && !fails)
         defer(h, copy, call->argv, temporary);
-    else
+    else if (!names_copy)
         (void)kw_call_finish(h, *reply);
     (void)s->server->call(&s->scratch, LIST(TEXT("UNLINK"), temporary), KW_CALL_LOCAL);
-    return true;
+    return !names_copy;
 }

@@ -256,7 +256,7 @@ static unsigned collect(struct kw_request *first, struct kw_request *members[MAX
     unsigned count = 0, seen = 0;
     size_t bytes = 0;
     for (struct kw_request *req = first; req && count < MAX_MEMBERS && seen++ < MAX_LOOKAHEAD; req = req->active_next) {
-        if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) break;
+        if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE) || req->is_txn) break; /* it has other slots too */
         if (req->slot != first->slot) continue;
         bytes += kw_frame_bytes(&req->frame);
         if (req->state != KW_REQ_PARKED || req->overtaken || bytes > MAX_BYTES || !can_bundle(req)) break;

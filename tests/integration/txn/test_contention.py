@@ -185,6 +185,13 @@ class OneConnection(ContentionTest):
         self.thaw(self.home)
         self.assertEqual(client.read_n(4), [[70, 130], 71, 1, b"130"])
 
+    def test_bundle_does_not_overtake_a_transaction(self):
+        """A multi-key write that had to wait is sent together with the next commands for its slot."""
+        first, second = (self.cluster.key(HOME, name) for name in ("first", "second"))
+        client = self.hold(("MSET", first, 1, second, 1), *multi(("INCR", self.user(OTHER)), ("INCR", first)), ("GET", first))
+        self.thaw(self.home)
+        self.assertEqual(client.read_n(7), [[70, 130], b"OK", b"OK", b"QUEUED", b"QUEUED", [1, 2], b"2"])
+
     def test_messages_wait(self):
         subscriber, marker = self.client(), self.cluster.key(OTHER, "marker", 1)
         subscriber.ok("SUBSCRIBE", "news")
@@ -292,6 +299,19 @@ class SharedKeyInScripts(ContentionTest):
         self.balances()
         self.assertEqual(self.c("MGET", user, self.board), [b"1", b"513"])
         self.assertGreater(self.c("PTTL", user), 0)
+
+    def test_script_cannot_tell_a_copy_from_its_key(self):
+        user = self.user()
+        self.heat(self.limit)
+        self.c.ok("SET", user, 5, "PXAT", 2**42)
+        script = "redis.call('INCR', KEYS[2]) for _ = 1, 200 do redis.call('INCR', KEYS[1]) end return redis.call('PEXPIRETIME', KEYS[1])"
+        self.assertEqual(self.c.pipeline(self.limit(user, script=script))[-1], 2**42)
+        script = "redis.call('INCR', KEYS[2]) return redis.pcall('XPENDING', KEYS[1], 'group')"
+        user = self.user()
+        self.assertIn("'%s'" % user, str(self.c.pipeline(self.limit(user, script=script))[-1]))
+        self.assertNotEqual(self.cluster.owner(harness.slot_of("1")), self.home)
+        script = "redis.call('INCR', KEYS[2]) return redis.call('SINTERCARD', 1, KEYS[1])"
+        self.assertEqual(self.c.pipeline(self.limit("1", script=script))[-1], 0)
 
     def test_scripts_that_cannot_finish_on_copies(self):
         self.heat(self.limit)
