@@ -2,17 +2,20 @@
 """
 Run cross-slot transactions through two proxies under the faults of `./dev chaos failover`, and while slots
 migrate and key families change. Clients transfer money between accounts with MULTI, scripts and scripts with undeclared keys, and move jobs
-between lists with LMOVE and BLMOVE. Single-slot commands, MULTIs and scripts use the same keys. Checks:
+between lists with LMOVE and BLMOVE. Single-slot commands, MULTIs and scripts use the same keys. Other clients
+share one hot key, so that their MULTIs are merged and their scripts run on copies. Checks:
 
 * An atomic read of a group of accounts always sees the same total, and one of the lists sees every job exactly once.
 * Each transfer also increments a counter. It shows a transfer that ran twice, or was lost against the guarantee.
+* The hot key is always the sum of its clients' counters. Its values are unique, and follow real time and each pipeline.
 * No transaction fails with an unexpected error, and no single-slot transaction stops halfway.
-* At the end, no locks, transaction records or migrating slots remain.
+* At the end, no locks, transaction records or migrating slots remain, and some transactions have been merged.
 
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import collections
+import itertools
 import os
 import sys
 import time
@@ -46,6 +49,11 @@ end
 return redis.call('INCR', ARGV[3])"""
 READ = "local all = {} for i = 1, #KEYS do all[i] = redis.call('GET', KEYS[i]) end return all"
 LOCAL_TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
+HOT_KEY, HOT_CLIENTS = "board", range(100, 106)
+LIMITER = """local used = redis.call('INCR', KEYS[1])
+redis.call('EXPIRE', KEYS[1], 86400)
+if ARGV[1] == 'hops' then redis.call('GETEX', KEYS[1]) end -- cannot run on a copy
+return {used, redis.call('INCR', KEYS[2])}"""
 
 
 def partner(key):
@@ -61,6 +69,7 @@ class Checker(data.Checker):
         super().__init__(durable)
         self.operations = collections.Counter()
         self.errors = collections.Counter()
+        self.hot = data.SharedCounter("the hot key")
 
     def check_balances(self, group, values):
         if None in values or sum(map(int, values)) != BALANCE * len(group):
@@ -69,6 +78,12 @@ class Checker(data.Checker):
     def check_jobs(self, lists):
         if sorted(job for jobs in lists for job in jobs) != JOBS:
             self.fail("the lists have %r" % lists)
+
+    def check_hot_key(self, values):
+        total, *counters = (int(value or 0) for value in values)
+        if total != sum(counters):
+            self.fail("the hot key is %d, but its clients' counters are %r" % (total, counters))
+        return total
 
     def summary(self):
         transfers = {outcome: sum(row[outcome] for row in self.counts.values()) for outcome in (RAN, IN_DOUBT, NOT_RUN)}
@@ -83,7 +98,9 @@ class Client(data.Client):
     def request(self, name, commands, expected_errors=()):
         """Returns the last command's reply, or None if the connection was closed."""
         replies = self.send(*commands)
-        reply = replies and replies[-1]
+        return self.record(name, replies and replies[-1], expected_errors)
+
+    def record(self, name, reply, expected_errors=()):
         if isinstance(reply, ReplyError):
             with self.checker.lock:
                 self.checker.errors[reply.code] += 1
@@ -91,7 +108,7 @@ class Client(data.Client):
                 self.checker.fail("%s failed: %r" % (name, reply))
         elif isinstance(reply, list) and any(isinstance(element, ReplyError) for element in reply):
             self.checker.fail("%s was partially applied: %r" % (name, reply))
-        elif replies:
+        elif reply is not None:
             with self.checker.lock:
                 self.checker.operations[name] += 1
         return reply
@@ -119,6 +136,41 @@ class Teller(Client):
         reply = self.request(kind, commands, ("DEADLOCK",))
         count = reply[-1] if isinstance(reply, list) else reply
         self.checker.counted(0, self.number, outcome_of(reply), count if isinstance(count, int) else None)
+
+
+class HotKeyClient(Client):
+    """Increments its own counter together with the hot key, up to eight times in one pipeline."""
+
+    KEYS = [HOT_KEY, *("count%d" % number for number in HOT_CLIENTS)]
+    PAUSE_S = 0.002
+
+    def step(self):
+        own = "count%d" % self.number
+        units = {
+            "hot MULTI": multi(("INCR", own), ("INCR", HOT_KEY)),
+            "limiter": [("EVAL", LIMITER, 2, own, HOT_KEY, "hops" if self.rng.random() < 0.03 else "")],
+            "hot read": multi(*[("GET", key) for key in self.KEYS]),
+            "own read": [("GET", own)],
+        }
+        kinds = self.rng.choices(list(units), (12, 4, 1, 2), k=self.rng.choice((1, 1, 3, 8)))
+        sent, last_total = time.monotonic(), 0
+        replies = self.send(*[command for kind in kinds for command in units[kind]])
+        for kind, end in zip(kinds, itertools.accumulate(len(units[kind]) for kind in kinds)):
+            reply = self.record(kind, replies and replies[end - 1])
+            if kind == "own read":
+                if isinstance(reply, bytes):
+                    self.checker.check_growth(own, self.checker.growth[0, self.number], int(reply))
+            elif kind == "hot read":
+                if isinstance(reply, list):
+                    self.checker.check_growth(HOT_KEY, self.checker.hot.growth, self.checker.check_hot_key(reply), sent)
+            elif isinstance(reply, list):
+                self.checker.counted(0, self.number, RAN, reply[0])
+                self.checker.hot.incremented(self.checker, reply[1], sent)
+                if reply[1] <= last_total:
+                    self.checker.lost(sent, "a pipeline saw the hot key at %d, and then at %d" % (last_total, reply[1]))
+                last_total = reply[1]
+            else:
+                self.checker.counted(0, self.number, outcome_of(reply), None)
 
 
 class Auditor(Client):
@@ -176,6 +228,7 @@ class Run(failover.Run):
 
     def __init__(self, *args):
         super().__init__(*args)
+        self.has_merged = False
         with self.proxies[0].client() as c:
             c.ok("MSET", *[arg for group in ACCOUNTS for key in group for arg in (key, BALANCE)])
             c.ok("RPUSH", LISTS[0], *JOBS)
@@ -185,7 +238,7 @@ class Run(failover.Run):
 
     def create_clients(self):
         kinds = [Teller] * 5 + [Auditor, JobMover, BlockedClient, BlockedClient, SingleSlotClient, SingleSlotClient, FamilyMover]
-        return [kind(self, number) for number, kind in enumerate(kinds)]
+        return [kind(self, number) for number, kind in enumerate(kinds)] + [HotKeyClient(self, number) for number in HOT_CLIENTS]
 
     def kill_primary_ahead(self):
         """Kills a primary whose last writes have reached no replica."""
@@ -218,6 +271,14 @@ class Run(failover.Run):
         self.checker.check_jobs(c.ok("EVAL", READ.replace("'GET', KEYS[i]", "'LRANGE', KEYS[i], 0, -1"), len(LISTS), *LISTS))
         for _, number in self.checker.counts:
             self.checker.check_counter((0, number), int(c.ok("GET", "count%d" % number) or 0))
+        total = self.checker.check_hot_key(c.ok("EVAL", READ, len(HotKeyClient.KEYS), *HotKeyClient.KEYS))
+        self.checker.hot.check(self.checker, total)
+        self.has_merged |= any(int(proxy.info("keyway")["cross_slot_merged"]) for proxy in self.proxies)
+
+    def final_check(self):
+        super().final_check()
+        if not self.has_merged:
+            self.checker.fail("no transactions were merged")
 
 
 if __name__ == "__main__":

@@ -33,13 +33,13 @@ class ComparisonTest(harness.ReferenceTest):
 
     NODE_TIMEOUT = 60000
     ATTACHED = True  # whether there is a metadata service
+    WORKERS = 1  # each worker learns about scripts separately
     SHARED_SETTINGS = {}  # proxy directives that the metadata service must also store
 
     @classmethod
     def setUpClass(cls):
-        # One worker, because each worker learns about scripts separately. The timeout also runs while a request waits in
-        # its pipeline.
-        cls.DIRECTIVES = {"workers": 1, "request-timeout": 60000, **cls.SHARED_SETTINGS}
+        # The timeout also runs while a request waits in its pipeline.
+        cls.DIRECTIVES = {"workers": cls.WORKERS, "request-timeout": 60000, **cls.SHARED_SETTINGS}
         if cls.ATTACHED:
             cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0})
             cls.addClassCleanup(cls.meta.close)

@@ -106,6 +106,50 @@ class Generator(random_commands.Generator):
         return self.queue.pop(0)
 
 
+class ContendedGenerator(Generator):
+    """
+    Most requests are MULTIs that can be merged, or scripts that can run on copies, between plain commands on the same
+    keys. All clients write to the slot of their first key, and to one shared key whose replies are always the same.
+    """
+
+    SHARED = b"{hot}shared"
+
+    def key(self, tag=None):
+        return self.names[0] if self.r.random() < 0.2 else self.r.choice(self.names)
+
+    def one_key(self):
+        """Returns a command and the key that follows its name."""
+        sources = [self.strings, self.numbers, self.hashes, self.lists, self.sets, self.zsets, self.expiry, self.generic, self.groups]
+        command = self.draw(lambda: self.r.choice(sources)(), lambda c: c[0].upper().encode() not in random_commands.UNORDERED and self.is_on_one_key(c))
+        return command, command[1]
+
+    def is_on_one_key(self, command):
+        keys = [arg for arg in command[1:] if isinstance(arg, bytes) and arg.startswith(b"{")]
+        return len(keys) == 1 and command[1] == keys[0] and command[0] != "DUMP"  # a payload has the order of a hash table
+
+    def limiter(self):
+        """The proxy learns from each script's text whether copies pay off, so a new text gets another try."""
+        keys, args, lines = [self.SHARED], [], ["local replies = {} -- %d" % self.r.randrange(1000), "redis.call('SET', KEYS[1], 1)"]
+        first, key = self.one_key()
+        for command in [first] + [self.one_key()[0] for _ in range(self.r.randrange(5))]:
+            keys.append(key if self.r.random() < 0.6 else command[1])
+            rest = "".join(", ARGV[%d]" % (len(args) + i) for i in range(1, len(command) - 1))
+            args += command[2:]
+            lines.append("replies[#replies + 1] = redis.pcall('%s', KEYS[%d]%s)" % (command[0], len(keys), rest))
+        return ["EVAL", "\n".join(lines) + "\nreturn replies", len(keys), *keys, *args]
+
+    def unit(self):
+        kind, k = self.r.random(), self.key()
+        if kind < 0.35:
+            commands = [self.one_key()[0] for _ in range(self.r.randint(1, 4))] + [["SET", self.SHARED, 1]] * self.r.randrange(2)
+            return [["MULTI"], *self.r.sample(commands, len(commands)), ["EXEC"]]
+        if kind < 0.5:
+            return [self.limiter()]
+        if kind < 0.6:  # a proxy bundles the commands that follow such a write in its slot
+            return [["MSET", k, self.num(), k[:-1] + b"m", 1]]
+        return [self.one_key()[0]] if kind < 0.95 else [self.cross_slot()]
+
+
 class Comparison(random_commands.Comparison):
     state = threading.local()
 

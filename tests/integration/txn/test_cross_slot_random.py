@@ -13,7 +13,7 @@ import harness
 import random_commands
 from cross_slot_comparison import ComparisonTest, EventLog, take_invalidations
 from harness import slot_of
-from random_transactions import Comparison, Generator
+from random_transactions import Comparison, ContendedGenerator, Generator
 
 COMMANDS = 4000 * harness.SIZE
 
@@ -100,6 +100,31 @@ class WithModule(RandomTest):
             cached |= got[1]
             self.assertLessEqual(want[1], cached, context)
             cached -= want[1] - got[1]
+
+
+class WithContention(RandomTest):
+    """Pipelined MULTIs are merged, also with those of other clients, and scripts run on copies of their keys."""
+
+    GENERATOR = ContendedGenerator
+    WORKERS = 2
+
+    def keys_for(self, client):
+        return [b"{hot}%d-k" % client] + [b"{%d-%d}k" % (client, i) for i in range(8)]
+
+    @pytest.mark.asan
+    def test_replies(self):
+        self.compare_replies(3 * COMMANDS)
+        self.assertGreater(int(self.proxy.info("keyway")["cross_slot_merged"]), 0)
+        self.assertTrue(any("cmdstat_restore" in node.info("commandstats") for node in self.cluster.nodes), "no script has used a copy")
+        self.assertSameData()
+
+    def assertSameData(self):
+        """Deferred writes have no reply of their own."""
+        reads = {b"string": ["GET"], b"list": ["LRANGE", 0, -1], b"zset": ["ZRANGE", 0, -1, "WITHSCORES"], b"hash": ["HLEN"], b"set": ["SCARD"], b"stream": ["XLEN"]}
+        for key in self.reference("KEYS", "*"):
+            name, *args = reads[self.reference("TYPE", key)]
+            for command in ([name, key, *args], ["PEXPIRETIME", key]):
+                self.assertEqual(self.c(*command), self.reference(*command), command)
 
 
 class WithMoves(RandomTest):

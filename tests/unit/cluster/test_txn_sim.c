@@ -1,8 +1,12 @@
 /*
  * Runs real coordinators, module steps and the hop script against the model nodes in txn_sim/model.lua, under a fake
  * clock. Steps are lost, or arrive after their own retry. Coordinators crash and stall, primaries fail over and lose
- * unreplicated writes, and slots migrate. Every transaction must run exactly once or not at all, in a serializable
- * order, and leave nothing behind. Each mutation removes one rule of the protocol, and must cause a violation.
+ * unreplicated writes, and slots migrate. Every transaction must run exactly once or not at all, in a strictly
+ * serializable order, and leave nothing behind. Each mutation removes one rule of the protocol, and must cause a
+ * violation.
+ *
+ * In some worlds, batches are merged, and are canceled at any moment. Their members then run alone. In others, scripts
+ * run on copies of their keys.
  *
  * In some worlds, one write of the first transaction kills its node. That must happen only twice, and once more each
  * time that an operator retries it. Unless nodes also fail at random, no other transaction may be parked.
@@ -35,7 +39,7 @@
 #include "module/server/api.h"
 #include "module/txn/steps.h"
 
-enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_RUNS = 64, MAX_MESSAGES = 256 };
+enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
 enum { MAX_STEP_BYTES = 2048 }; /* only the journal of a script that hops forever makes a step larger */
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
@@ -60,11 +64,15 @@ struct client {
     uint64_t start_us; /* UINT64_MAX once it has started */
     struct kw_str reply;
     bool is_replicated;
+    uint64_t sent_us, replied_us;
+    bool is_multi, may_merge;
+    unsigned run_number;                 /* of its latest run */
+    size_t first_command, command_count; /* in that run's program */
 };
 
 struct run {
     struct kw_txn *txn;    /* NULL: this entry is free */
-    struct client *client; /* NULL for a recovery */
+    struct client *client; /* NULL for a recovery and for a merged batch */
     unsigned number, proxy, outstanding;
     uint64_t stalled_until_us;
     bool crashed;
@@ -93,7 +101,7 @@ static struct world {
     unsigned run_count;
     kw_step_node nodes[SHARDS]; /* the current primaries */
     unsigned processes;
-    bool durable, hops_forever, fails_over;
+    bool durable, hops_forever, fails_over, copies_keys;
     struct {
         char name[KW_TXN_NAME_SIZE + 2]; /* the part of its IDs that all attempts share */
         bool exists, was_aborted;
@@ -102,9 +110,13 @@ static struct world {
     const char *violation;
 } world;
 
-static struct { unsigned steps, recoveries, deadlocks, retries, aborts; } totals;
+static struct {
+    unsigned steps, recoveries, deadlocks, retries, aborts;
+    unsigned early_replies, cancellations, orphaned_members; /* of merged batches */
+    unsigned finished_on_copies, left_copies;
+} totals;
 /* Protocol rules that the test breaks while delivering calls. */
-static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER, SILENCE_IGNORED } sabotage;
+static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER, SILENCE_IGNORED, CANCELED_LATE } sabotage;
 static lua_State *lua;
 static struct kw_scripts *scripts;
 static struct kw_script_cache *cache;
@@ -366,6 +378,11 @@ static void add_run(struct kw_txn *txn, struct client *client, unsigned proxy) {
     *run = (struct run){.txn = txn, .client = client, .number = world.run_count, .proxy = proxy};
 }
 
+static void add_get(struct kw_txn_program *program, const char *key) {
+    const struct kw_arg argv[] = {arg_of("GET"), arg_of(key)};
+    kw_txn_program_add_command(program, kw_command_resolve(argv, 2), argv, 2);
+}
+
 static void add_append(struct kw_txn_program *program, const char *key, const char *entry) {
     const struct kw_arg argv[] = {arg_of("APPEND"), arg_of(key), arg_of(entry)};
     kw_txn_program_add_command(program, kw_command_resolve(argv, 3), argv, 3);
@@ -385,9 +402,8 @@ static void add_script(struct kw_txn_program *program, const struct client *clie
     if (random_below(2)) program->runtime = kw_txn_script_retain(runtime_of(source.data));
 }
 
-static void start_client(struct client *client) {
-    struct kw_txn_program program = {.resp = 2, .is_multi = client->workload == BATCH};
-    struct kw_txn_options options = new_options();
+static struct kw_txn *new_txn(struct client *client, struct kw_txn_options options) {
+    struct kw_txn_program program = {.resp = 2, .is_multi = client->workload == BATCH || client->is_multi};
     struct kw_txn_time time = now();
     char entry[16];
     snprintf(entry, sizeof(entry), "%d ", (int)(client - world.clients) + 1);
@@ -395,8 +411,12 @@ static void start_client(struct client *client) {
         add_append(&program, client->first, entry);
         add_append(&program, client->second, entry);
         add_append(&program, client->first, entry);
-        add_append(&program, keys[random_below(KEYS)], ""); /* a third key, which can be the only remote one */
-        program.needs_hops = random_below(4) == 0;          /* as with an emulated command */
+        /* A third key can be the only remote one. Without it, a member is more likely to finish before its batch. */
+        add_append(&program, client->is_multi ? client->first : keys[random_below(KEYS)], "");
+        program.needs_hops = !client->is_multi && random_below(4) == 0; /* as with an emulated command */
+    } else if (client->is_multi) {
+        add_get(&program, client->first);
+        add_get(&program, client->second);
     } else {
         add_script(&program, client, entry);
     }
@@ -404,12 +424,76 @@ static void start_client(struct client *client) {
     options.token_levels = random_below(3); /* a script can leave the prefix of its token, and deadlock */
     options.expects_home = client->workload == HOME_READ || random_below(3) == 0;
     program.home_key = program.needs_hops && program.key_count == 2 && random_below(4) == 0;
+    options.copies_keys = world.copies_keys && !program.is_multi;
+    options.expects_home &= !options.copies_keys;
+    if (options.copies_keys || options.is_merged) program.home_key = random_below((unsigned)program.key_count);
     client->start_us = UINT64_MAX;
+    client->sent_us = world.now_us;
+    client->run_number = world.run_count;
+    client->command_count = program.command_count;
     if (client == world.clients && world.killer.exists) {
         snprintf(world.killer.name, sizeof(world.killer.name), "-%s.", options.name);
         call_model("set_fatal", "ss", client->second, entry);
     }
-    add_run(kw_txn_new(&program, &options, &time), client, random_below(PROXIES));
+    return kw_txn_new(&program, &options, &time);
+}
+
+/* A merged batch takes along some of the clients that have not started yet. */
+static void start_client(struct client *client) {
+    struct kw_txn_options options = new_options();
+    options.is_merged = client->may_merge;
+    struct kw_txn *txn = new_txn(client, options);
+    unsigned members = 1;
+    for (struct client *other = world.clients; other < world.clients + TRANSACTIONS && options.is_merged; other++) {
+        if (!other->may_merge || other->start_us == UINT64_MAX || members == MAX_MEMBERS || random_below(2)) continue;
+        struct kw_txn *later = new_txn(other, options);
+        other->first_command = kw_txn_program_of(txn)->command_count;
+        kw_txn_absorb(txn, later);
+        kw_txn_free(later);
+        members++;
+    }
+    add_run(txn, options.is_merged ? NULL : client, random_below(PROXIES));
+}
+
+static void set_reply(struct client *client, const struct run *run, const struct kw_str *reply) {
+    kw_str_append(&client->reply, reply->data, reply->len);
+    client->is_replicated = world.durable || kw_txn_summary_of(run->txn)->distributed;
+    client->replied_us = world.now_us;
+}
+
+static bool is_member(const struct client *client, const struct run *run) {
+    return client->may_merge && client->run_number == run->number && !client->reply.len;
+}
+
+static void restart_members(const struct run *run) {
+    for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
+        if (!is_member(client, run)) continue;
+        client->may_merge = false;
+        client->start_us = after(2 * MS);
+        totals.cancellations++;
+    }
+}
+
+static void cancel_at_random(const struct run *run, unsigned percent) {
+    bool has_members = false;
+    for (size_t i = 0; i < TRANSACTIONS; i++) has_members |= is_member(&world.clients[i], run);
+    if (has_members && fault_occurs(percent) && !kw_txn_cancel(run->txn) && sabotage == CANCELED_LATE)
+        restart_members(run);
+}
+
+/* Does what kw_txn_batch_report() does in a proxy. `batch_reply` can be NULL. */
+static void report_to_members(const struct run *run, const struct kw_str *batch_reply) {
+    if (kw_txn_summary_of(run->txn)->canceled) restart_members(run);
+    for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
+        if (!is_member(client, run) || !(batch_reply || kw_txn_is_committed(run->txn))) continue;
+        struct kw_str results = {0};
+        kw_str_resp_array(&results, client->command_count);
+        bool ran = kw_txn_append_results(run->txn, client->first_command, client->command_count, &results);
+        if (ran || batch_reply) set_reply(client, run, ran ? &results : batch_reply);
+        if (!ran && batch_reply && batch_reply->data[0] != '-') world.violation = "a client got the replies of others";
+        totals.early_replies += ran && !kw_txn_summary_of(run->txn)->ran;
+        kw_str_deinit(&results);
+    }
 }
 
 static struct message *new_message(void) {
@@ -451,15 +535,20 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
 static void drive(struct run *run) {
     struct kw_txn_time time = now();
     if (!run->crashed && world.now_us >= run->stalled_until_us) {
+        cancel_at_random(run, 1);
         for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) send_call(run, call);
         const struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
-        if (reply) {
-            kw_str_append(&run->client->reply, reply->data, reply->len);
-            run->client->is_replicated = world.durable || kw_txn_summary_of(run->txn)->distributed;
-        }
+        if (reply && run->client) set_reply(run->client, run, reply);
+        report_to_members(run, reply);
     }
     if (run->crashed ? run->outstanding == 0 : kw_txn_is_finished(run->txn)) {
-        totals.recoveries += kw_txn_summary_of(run->txn)->recovered;
+        const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
+        totals.recoveries += summary->recovered;
+        *(summary->left_home ? &totals.left_copies : &totals.finished_on_copies) += summary->tried_copies;
+        for (size_t i = 0; i < TRANSACTIONS; i++) {
+            totals.orphaned_members += is_member(&world.clients[i], run);
+            if (!run->crashed && is_member(&world.clients[i], run)) world.violation = "a member has got no reply";
+        }
         kw_txn_free(run->txn);
         run->txn = NULL;
     }
@@ -634,6 +723,7 @@ static void deliver(struct message *message) {
         message->due_us = run->stalled_until_us;
         return;
     }
+    if (!run->crashed) cancel_at_random(run, 3);
     if (message->call->kind == KW_TXN_CALL_VALIDATE_READS) {
         kw_txn_on_validation(run->txn, message->call, message->reply.len > 0, &time);
     } else {
@@ -660,6 +750,9 @@ static void advance_message(struct message *message) {
         execute(message);
     } else if (message->stage == REPLICATING) {
         call_model("replicate", "u", message->shard);
+        /* The home slot has no locks yet, so it can join the keys that were just copied. */
+        if (strstr(message->args.data, "copies") && fault_occurs(15))
+            migrate(kw_txn_home_slot(message->run->txn), message->shard);
         message->stage = TO_PROXY;
     } else {
         deliver(message);
@@ -679,7 +772,6 @@ static uint64_t run_due_events(void) {
     uint64_t next_us = UINT64_MAX;
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
         if (client->start_us <= world.now_us) start_client(client);
-        next_us = earlier(next_us, client->start_us);
     }
     for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
         if (message->stage != UNUSED && message->due_us <= world.now_us) advance_message(message);
@@ -693,6 +785,7 @@ static uint64_t run_due_events(void) {
     for (const struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
         if (message->stage != UNUSED) next_us = earlier(next_us, message->due_us);
     }
+    for (size_t i = 0; i < TRANSACTIONS; i++) next_us = earlier(next_us, world.clients[i].start_us);
     return next_us;
 }
 
@@ -712,6 +805,13 @@ static void create_world(unsigned seed) {
         world.clients[i] =
             (struct client){UNDECLARED, keys[2 + i % 3], keys[2 + (i + 1) % 3], .start_us = after(2 * MS)};
     }
+    world.copies_keys = seed % 7 == 5;
+    for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
+        if (world.copies_keys && random_below(2)) client->workload = DECLARED;
+        if (seed % 7 != 3 || random_below(4) == 0) continue;
+        client->workload = random_below(4) ? BATCH : READ;
+        client->is_multi = client->may_merge = true;
+    }
     world.killer.exists = seed % 3 == 1;
     world.fails_over = seed % 6 != 1;
     if (world.killer.exists) world.clients[0].workload %= READ;
@@ -727,12 +827,11 @@ static void destroy_world(void) {
 static const char *check_world(void) {
     if (world.violation) return world.violation;
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
-        if (client == world.clients && world.killer.was_aborted) {
-            call_model("add_result", "sssuu", client->first, client->second, "", 0U, 0U); /* it has run in part */
-            continue;
-        }
-        call_model("add_result", "sssuu", client->first, client->second, client->reply.len ? client->reply.data : "",
-                   (unsigned)(client->workload < READ), (unsigned)client->is_replicated);
+        bool is_torn = client->run_number == world.clients[0].run_number && world.killer.was_aborted;
+        call_model("add_result", "sssuuuu", client->first, client->second,
+                   client->reply.len && !is_torn ? client->reply.data : "",
+                   (unsigned)(client->workload < READ && !is_torn), (unsigned)client->is_replicated,
+                   (unsigned)client->sent_us, (unsigned)client->replied_us);
     }
     call_model("check", "");
     return lua_tostring(lua, RESULT);
@@ -771,8 +870,13 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     lua_close(lua);
     print_message("%u steps, %u recoveries, %u deadlocks, %u retries, %u aborts\n", totals.steps, totals.recoveries,
                   totals.deadlocks, totals.retries, totals.aborts);
-    assert_true(seed_count < SEEDS ||
-                (totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0));
+    print_message("Members: %u early replies, %u canceled, %u orphaned. Scripts with copies: %u finished, %u hopped\n",
+                  totals.early_replies, totals.cancellations, totals.orphaned_members, totals.finished_on_copies,
+                  totals.left_copies);
+    if (seed_count < SEEDS) return;
+    assert_true(totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0);
+    assert_true(totals.early_replies > 0 && totals.cancellations > 0 && totals.orphaned_members > 0);
+    assert_true(totals.finished_on_copies > 0 && totals.left_copies > 0);
 }
 
 static void test_every_rule_is_needed(void **state) {
@@ -805,6 +909,12 @@ static void test_every_rule_is_needed(void **state) {
          "if step == 'resolve' and name == 'SET' and argument == 'GONE' then return 0 end", NONE},
         {"a tentative lock is confirmed", "if step == 'renew' and argument == 'protocol' then return 'hops2' end",
          NONE},
+        {"a script sees its deferred writes", "if step == 'first' and name == 'DUMP' then return 'dump:' end", NONE},
+        {"the record has the deferred writes",
+         "if name == 'HSET' and argument == 'program' and request[3]:find('copies') and not value:find('EVAL') then "
+         "return 1 end",
+         NONE},
+        {"a batch is canceled only if it cannot have run", "", CANCELED_LATE},
         {"the home slot is released first", "", HOME_RELEASED_LAST},
         {"each step is replicated before the next one", "", NO_WAIT},
         {"a repeated step waits for the first one's writes", "", NO_BARRIER},

@@ -84,7 +84,7 @@ local function try(name, ...)
   if keyless[name] then
     return keyless[name](...)
   end
-  local key = select(name == 'MEMORY' and 2 or 1, ...)
+  local key = select((name == 'MEMORY' or name == 'OBJECT') and 2 or 1, ...)
   if shard_of(slot_of(key)) ~= shard then
     return { err = 'ERR Script attempted to access a non local key in a cluster node' }
   end
@@ -116,6 +116,20 @@ function keyed.MEMORY(_, key)
   return data[key] and 1 or false
 end
 
+function keyed.OBJECT()
+  return 'embstr'
+end
+
+-- Some values count as too large to copy. A script then continues in hops, possibly after it has deferred a write.
+function keyed.DUMP(key)
+  return data[key] and 'dump:' .. (#data[key] % 8 == 2 and string.rep(' ', 10000) or data[key]) or false
+end
+
+function keyed.RESTORE(key, _, payload)
+  write(key, string.match(payload, '^dump:(.*)'))
+  return false
+end
+
 function keyed.PTTL(key)
   return data[key] and -1 or -2
 end
@@ -141,7 +155,7 @@ end
 local request, intercept
 
 function _G.server_call(name, key, argument, ...)
-  local value = name == 'HGET' and read_field(key, argument)
+  local value = name == 'HGET' and read_field(key, argument) or name == 'HSET' and (...)
   local reply = intercept(request, name, key, argument, value)
   if reply == nil then
     reply = try(name, key, argument, ...)
@@ -150,8 +164,8 @@ function _G.server_call(name, key, argument, ...)
 end
 
 -- Breaks a rule of the module's steps. If `code` returns a value, that replaces the reply of a call, which does not run.
--- `argument` is the call's second one, and `value` the reply to an HGET. Before a step, `code` runs with the name START,
--- and can change the request.
+-- `argument` is the call's second one, and `value` is the field's value in an HGET or an HSET. Before a step, `code`
+-- runs with the name START, and can change the request.
 function model.intercept(code)
   intercept = assert(loadstring([[
     local request, name, key, argument, value = ...
@@ -315,13 +329,23 @@ local function has_cycle(successors, number, state)
   return false
 end
 
+-- Returns true if `txn` had been acknowledged when `later` was sent, so that it must come first.
+local function precedes(txn, later)
+  return txn.writes and txn.is_replicated and string.find(txn.reply, '^[*:]') and txn.replied_us < later.sent_us
+end
+
 local function is_serializable()
   local successors = {}
+  for before, txn in ipairs(txns) do
+    successors[before] = {}
+    for after, later in ipairs(txns) do
+      successors[before][after] = precedes(txn, later) or nil
+    end
+  end
   for key, value in pairs(data) do
     local history = string.find(key, '^keyway:') and {} or history_of(value)
     for i = 2, #history do
       local before, after = math.abs(history[i - 1]), math.abs(history[i])
-      successors[before] = successors[before] or {}
       successors[before][after] = before ~= after or nil
     end
   end
@@ -345,13 +369,20 @@ local function check_read(read)
     if txn.writes and values[txn.first] and values[txn.second] and has_run(values, number, txn) == nil then
       return 'a read saw part of transaction ' .. number
     end
+    if precedes(txn, read) and values[txn.first] and count(values[txn.first], number) == 0 then
+      return 'a read missed transaction ' .. number
+    end
   end
 end
 
 local function check_write(number, txn)
   local ran, code = has_run(data, number, txn), string.match(txn.reply, '^%-(%u+)')
+  -- The reply to the last write is the length of the first key's history.
+  local length = string.match(txn.reply, '^:(%d+)') or string.match(txn.reply, '^%*4\r\n:%d+\r\n:%d+\r\n:(%d+)')
   if ran == nil then
     return 'transaction ' .. number .. ' ran in part or more than once'
+  elseif ran and length and not string.find(string.sub(data[txn.first], 1, length), number .. ' %-?' .. number .. ' $') then
+    return 'transaction ' .. number .. ' got the wrong reply ' .. txn.reply
   elseif ran and code and code ~= 'INDOUBT' then
     return 'transaction ' .. number .. ' ran despite the reply ' .. txn.reply
   elseif not ran and (not code and txn.reply ~= '' and txn.is_replicated or string.find(txn.reply, 'was committed')) then
@@ -360,8 +391,16 @@ local function check_write(number, txn)
 end
 
 -- Describes the next transaction. One whose coordinator has crashed has an empty reply.
-function model.add_result(first, second, reply, writes, is_replicated)
-  txns[#txns + 1] = { first = first, second = second, reply = reply, writes = writes == 1, is_replicated = is_replicated == 1 }
+function model.add_result(first, second, reply, writes, is_replicated, sent_us, replied_us)
+  txns[#txns + 1] = {
+    first = first,
+    second = second,
+    reply = reply,
+    writes = writes == 1,
+    is_replicated = is_replicated == 1,
+    sent_us = sent_us,
+    replied_us = replied_us,
+  }
 end
 
 -- Returns the first violation, or nil.
@@ -378,7 +417,7 @@ function model.check()
       return violation
     end
   end
-  return not is_serializable() and 'the history is not serializable' or nil
+  return not is_serializable() and 'the history is not strictly serializable' or nil
 end
 
 return model
