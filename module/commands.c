@@ -15,7 +15,7 @@
 #include "module/lease/lease.h"
 #include "module/lease/stop_serving.h"
 #include "module/lib/slots.h"
-#include "module/migration.h"
+#include "module/migration_guards.h"
 #include "module/script_key_names.h"
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"

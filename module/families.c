@@ -1,6 +1,6 @@
 /*
  * Enforces the key families, so that no proxy can use a key under an outdated name, and moves keys when the families
- * change. docs/decisions/0013-families.md describes the protocol, and meta/families/move.c runs it.
+ * change. docs/decisions/0013-families.md describes the protocol, and meta/families/move_keys.c runs it.
  *
  *   KW.MOVE SET serial step phase from to record   stores the state, unless the node has a later one
  *   KW.MOVE NEXT serial batch-us key-us            continues the scan for affected keys, and returns the next batch

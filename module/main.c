@@ -17,7 +17,7 @@
 #include "module/lease/replica_identity.h"
 #include "module/lease/stall.h"
 #include "module/lease/stop_serving.h"
-#include "module/migration.h"
+#include "module/migration_guards.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/catalog.h"
 #include "module/server/clients.h"

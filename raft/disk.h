@@ -18,7 +18,7 @@ enum kw_disk_found {
 /*
  * Creates the directory if needed (0700), locks it, and verifies the identity file, or writes one for a new node. Then
  * validates the segments, metadata files and snapshots. A torn write at the end of an open segment is normal; bad data
- * followed by more data is corruption. Crash leftovers that libraft cannot load are repaired (disk_scan.c).
+ * followed by more data is corruption. Crash leftovers that libraft cannot load are repaired (log_recovery.c).
  *
  * Returns 0, KW_ELIMIT (locked by another process), KW_EINVALID (wrong identity), KW_EPROTOCOL (corrupt) or KW_EIO.
  * `why` then gives the problem, the file and offset, and the fix. A rejected directory is left unchanged.

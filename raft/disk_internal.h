@@ -46,7 +46,7 @@ struct kw_disk_peers {
     struct kw_log_limit failures;
 };
 
-/* ---- segment validation: disk_segment.c ---- */
+/* ---- segment validation: log_segment_check.c ---- */
 
 enum kw_segment_status {
     KW_SEGMENT_VALID,   /* only valid batches, followed by zeros if open */
@@ -72,7 +72,7 @@ void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, 
  */
 uint32_t kw_segment_digest(const uint8_t *bytes, size_t len, uint64_t entries, uint64_t *last_term);
 
-/* ---- the log: disk_scan.c ---- */
+/* ---- the log: log_recovery.c ---- */
 
 /* Calls `fn` for each name in the directory, until it returns an error. Returns 0, that error, or KW_EIO. */
 typedef int kw_disk_name_fn(void *ctx, const char *name, const struct kw_disk_why *why);
@@ -107,7 +107,7 @@ struct kw_disk_log {
  */
 int kw_disk_scan(int dir_fd, struct kw_disk_log *out, const struct kw_disk_why *why);
 
-/* ---- watchdog: disk_watch.c ---- */
+/* ---- watchdog: stalled_disk_watchdog.c ---- */
 
 struct kw_disk_watch {
     pthread_mutex_t lock;
@@ -124,7 +124,7 @@ void kw_disk_watch_init(struct kw_disk_watch *watch);
 void kw_disk_watch_deinit(struct kw_disk_watch *watch);
 void kw_disk_watch_append(struct kw_disk_watch *watch, bool started);
 
-/* ---- data directory: disk.c ---- */
+/* ---- data directory: data_directory.c ---- */
 
 struct kw_disk {
     int dir_fd, lock_fd;

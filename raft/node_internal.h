@@ -1,10 +1,10 @@
 /*
  * The private state of a Raft node, shared by these files:
  *   node.c           startup, shutdown, the work of each loop iteration, and statistics
- *   node_fsm.c       libraft's state machine callbacks
- *   node_requests.c  linearizable reads, and batching records into log entries
- *   node_elections.c the role, term and leader, and fast elections
- *   node_members.c   membership changes, leadership transfer and the format level
+ *   apply_and_snapshot.c       libraft's state machine callbacks
+ *   reads_and_writes.c  linearizable reads, and batching records into log entries
+ *   role_and_campaigns.c the role, term and leader, and fast elections
+ *   membership_changes.c   membership changes, leadership transfer and the format level
  */
 #pragma once
 
@@ -212,10 +212,10 @@ void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void 
                        const struct kw_record_result *result);
 void kw_raft_node_space_check(struct kw_raft_node *node);
 
-/* node_fsm.c */
+/* apply_and_snapshot.c */
 void kw_raft_node_fsm_init(struct kw_raft_node *node);
 
-/* node_requests.c */
+/* reads_and_writes.c */
 /* Returns true if this node is the leader and is neither closing nor failed. */
 bool kw_raft_node_is_leader(const struct kw_raft_node *node);
 /* Returns true during a leadership transfer, when libraft accepts no entries. */
@@ -233,12 +233,12 @@ void kw_raft_node_round_retry(struct kw_raft_node *node);
 /* Retries overdue rounds. Runs once per second. */
 void kw_raft_node_round_check(struct kw_raft_node *node);
 
-/* node_elections.c */
+/* role_and_campaigns.c */
 void kw_raft_node_role_poll(struct kw_raft_node *node);
 const struct raft_server *kw_raft_node_server(const struct raft_configuration *conf, uint64_t id);
 unsigned kw_raft_node_voters(const struct kw_raft_node *node);
 
-/* node_members.c */
+/* membership_changes.c */
 /* Stops waiting for a member that is being removed, because its process exited. */
 void kw_raft_node_change_peer_gone(struct kw_raft_node *node, uint64_t id);
 /* Aborts a change that libraft dropped. Runs once per second. */

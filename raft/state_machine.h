@@ -40,7 +40,7 @@ struct kw_raft_state_machine {
     void *(*freeze)(void *state, const struct kw_image_piece **pieces, size_t *count);
     void (*free_image)(void *image); /* any thread */
 
-    /* Format levels, which let members of different versions work together (node_members.c). */
+    /* Format levels, which let members of different versions work together (membership_changes.c). */
     unsigned (*supported_level)(void);
     unsigned (*active_level)(const void *state);
     const struct kw_record *(*level_record)(unsigned level); /* activates a level; valid until the next call */

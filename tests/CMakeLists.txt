@@ -34,7 +34,7 @@ if(KEYWAY_TESTS)
     endif()
   endforeach()
   foreach(name test_failover_plan test_lease_rule)
-    target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease/validity.c)
+    target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease/grant_and_expiry_rules.c)
   endforeach()
   # The longest ones start first.
   set_tests_properties(unit.disk_scan unit.failover_plan unit.machine unit.script_analysis unit.txn_sim PROPERTIES COST 100)

@@ -3,7 +3,8 @@
  * logins in a row, and then one per KW_THROTTLE_INTERVAL_MS. HTTP clients can open a new connection for each guess and
  * need not wait for the response, so delaying the response would not slow them down.
  *
- * No I/O. Times are monotonic milliseconds. A zeroed struct is an empty throttle. Implemented in site.c.
+ * No I/O. Times are monotonic milliseconds. A zeroed struct is an empty throttle. Implemented in
+ * status_page_and_health.c.
  */
 #pragma once
 

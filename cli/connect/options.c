@@ -7,7 +7,8 @@
 #include "base/arg.h"
 #include "cli/lib/args.h"
 
-/* The variables of the addresses are read in target.c, and those of the logins in credentials.c, each as a group. */
+/* The variables of the addresses are read in choose_cluster.c, and those of the logins in credentials.c, each as a
+ * group. */
 const struct kw_conn_option_row kw_conn_options[KW_CONN_OPTIONS] = {
     [KW_CONN_PROXY] = {"proxy"},
     [KW_CONN_META] = {"meta"},

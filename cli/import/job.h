@@ -312,7 +312,7 @@ unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest);
 /* Refreshes the source's `keys`. With `all_databases`, also claims each database that has keys. */
 void kw_import_refresh_databases(struct kw_import *import);
 
-/* ---- Keys (keys.c) */
+/* ---- Keys (key_sets.c) */
 
 /*
  * Returns a key that the caller frees, or NULL if it is not part of the job or the job has failed. For an outdated
@@ -395,7 +395,7 @@ void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t
 /* Copies up to KW_IMPORT_PAGE borrowed keys and tracks them. Queues those that fail temporarily. */
 void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count);
 
-/* ---- The target (target.c) */
+/* ---- The target (write_to_target.c) */
 
 /* Queues one command in RESP for the key's copy. It may flush, unless another write must follow this `kind`. */
 void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len);

@@ -59,12 +59,12 @@
  *                  proxy/scripting/rewrite.h
  *   NEWER          missing from command_table.inc; learned from servers that have it
  *   VALKEY_ONLY    treated as an unknown command if the shards run Redis
- *   STATE          adds state to the connection, so it is rejected after MOVING; see proxy/drain/clients.c. If the row is
+ *   STATE          adds state to the connection, so it is rejected after MOVING; see proxy/drain/close_clients.c. If the row is
  *                  REJECTED, so is a script that calls the command
  *   SUSPENDS       a node may suspend the connection while a thread works on it, as it may for every module command; see
  *                  kw_link_borrow()
  *   CAS            has the CAS option of VADD; see proxy/dispatch/server_quirks.h
- *   CURSOR         iterates over one collection with a cursor; see proxy/request/reply.c
+ *   CURSOR         iterates over one collection with a cursor; see proxy/request/replies_and_lost_links.c
  */
 #ifndef LOCAL
 #define LOCAL(...)

@@ -1,5 +1,5 @@
 /*
- * Internals shared by discovery.c (rounds, sampling, topology), peer.c (one node), metadata_view.c and
+ * Internals shared by topology_refresh.c (rounds, sampling, topology), peer.c (one node), metadata_view.c and
  * address_changes.c.
  */
 #pragma once
@@ -26,7 +26,7 @@ struct kw_disc_peer {
     bool warned;                 /* the current failure was logged */
     bool mixed;                  /* its last view had unusable addresses, which was logged */
     bool wanted;                 /* its view is needed; cleared when it arrives */
-    bool disputed;               /* see "sampling" in discovery.c */
+    bool disputed;               /* see "sampling" in topology_refresh.c */
     bool listed;                 /* the topology has a node at its address */
     bool described;              /* COMMAND was sent on this connection, and has not failed */
     bool closing;

@@ -58,13 +58,13 @@ struct kw_node_info {
     enum kw_lease_status lease;
     long long lease_unsaved;                  /* 1 while the node cannot update its lease file */
     long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */
-    long long lease_serial, lease_tag;        /* identify the last grant; see module/lease/lease.c */
+    long long lease_serial, lease_tag;        /* identify the last grant; see module/lease/lease_messages.c */
     long long lease_stamp;                    /* the time on the lease's clock */
     long long awaits_replicas;                /* 1 if a client, such as a transaction, has just sent WAIT */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
     long long stall_offset, stall_ago_ms;     /* of its last stall, or 0; see module/lease/stall.c */
     long long families_serial;                /* identifies the key families that it stores; see module/families.c */
-    long long taken_window;                   /* the window_id of a completed handover, or 0; see module/migration.c */
+    long long taken_window; /* the window_id of a completed handover, or 0; see module/migration_guards.c */
 };
 
 /* A position in a primary's replication stream. */

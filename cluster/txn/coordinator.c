@@ -21,16 +21,14 @@ enum {
     MAX_WAIT_CHAIN = 32,
     NEW_KEYS_PER_HOP = 10, /* for 'cross-slot-max-hops', which must not stop a long loop that makes progress */
     WATCHED_DEADLINE_MS = 4000,
-    MAX_DEADLINE_MS = 16000,
     MAX_BACKOFF_US = 4000,
     MAX_RETRY_DELAY_US = 20000,
     DEADLOCK_CHECK_US = 50 * 1000,
     RENEW_US = 100 * 1000,
-    HEARTBEAT_TIMEOUT_US = 400 * 1000, /* without a heartbeat, before a recovery takes over */
-    RETRY_GRACE_US = 500 * 1000,       /* covers two rounds of WAIT on the step's connection */
-    TOKEN_WAIT_US = 200 * 1000,        /* for an unavailable token, before the script runs without it */
-    ABANDON_US = 5 * 1000 * 1000,      /* after the timeout, before the rest is left to a recovery */
-    TOMBSTONE_US = 20 * 1000 * 1000,   /* less than TOMBSTONE_MS in module/txn/steps.c */
+    RETRY_GRACE_US = 500 * 1000,     /* covers two rounds of WAIT on the step's connection */
+    TOKEN_WAIT_US = 200 * 1000,      /* for an unavailable token, before the script runs without it */
+    ABANDON_US = 5 * 1000 * 1000,    /* after the timeout, before the rest is left to a recovery */
+    TOMBSTONE_US = 20 * 1000 * 1000, /* less than TOMBSTONE_MS in module/txn/steps.c */
 };
 
 /* xorshift64, for backoff and nonces. */
@@ -88,8 +86,7 @@ static const struct kw_sm txn_sm = {
     .invariant = check_invariants,
 };
 
-/* Performs every phase transition. The phase's steps are created no earlier than `plan_us`. */
-static void enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us) {
+void kw_txn_enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us) {
     /* Each renewal publishes `wait.holder`. A stale value could close a cycle that is not a deadlock. */
     bool may_wait = phase == KW_PHASE_ACQUIRING || phase == KW_PHASE_CONFIRMING || phase == KW_PHASE_INSPECTING;
     if (!may_wait) txn->wait.holder[0] = '\0';
@@ -101,7 +98,7 @@ static void enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us)
 }
 
 static void advance(struct kw_txn *txn, enum kw_txn_phase phase) {
-    enter(txn, phase, 0);
+    kw_txn_enter(txn, phase, 0);
     txn->retries = 0;
 }
 
@@ -110,8 +107,8 @@ static void repeat(struct kw_txn *txn, const struct kw_txn_time *time, uint64_t 
     uint64_t delay_us = txn->retries < 8 ? 250ULL << txn->retries : max_delay_us;
     bool abandoned = time->now_us > txn->progress_us + txn->options.timeout_us + time->paused_us + ABANDON_US;
     txn->retries++;
-    enter(txn, abandoned ? KW_PHASE_FINISHED : txn->phase,
-          time->now_us + (delay_us < max_delay_us ? delay_us : max_delay_us));
+    kw_txn_enter(txn, abandoned ? KW_PHASE_FINISHED : txn->phase,
+                 time->now_us + (delay_us < max_delay_us ? delay_us : max_delay_us));
 }
 
 static void release(struct kw_txn *txn, bool home_first) {
@@ -132,7 +129,7 @@ static bool prefers_reading(const struct kw_txn *txn) {
            !(txn->options.client_watches && txn->program.needs_hops);
 }
 
-static void rewind_hops(struct kw_txn_hops *hops) {
+void kw_txn_rewind_hops(struct kw_txn_hops *hops) {
     hops->cursor = hops->segment_count = hops->revisits = hops->count = 0;
     hops->at_home = true;
     kw_str_clear(&hops->segments);
@@ -140,9 +137,9 @@ static void rewind_hops(struct kw_txn_hops *hops) {
 
 static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->summary.attempts++;
-    txn->crash.alone_until_us = time->now_us + HEARTBEAT_TIMEOUT_US;
+    txn->crash.alone_until_us = time->now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
     txn->attempt = (struct kw_txn_attempt){.started_us = time->now_us};
-    rewind_hops(&txn->hops);
+    kw_txn_rewind_hops(&txn->hops);
     txn->hops.has_written = txn->hops.locked_on_demand = txn->hops.deadlocked = txn->hops.takes_lock =
         txn->hops.was_lost = false;
     txn->hops.nonce[0] = '\0';
@@ -240,7 +237,7 @@ static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
     case KW_STATUS_RESERVED: record_conflict(txn, time); break;
-    case KW_STATUS_LATE: txn->deadline_ms *= txn->deadline_ms < MAX_DEADLINE_MS ? 2 : 1; break;
+    case KW_STATUS_LATE: txn->deadline_ms *= txn->deadline_ms < KW_TXN_MAX_DEADLINE_MS ? 2 : 1; break;
     case KW_STATUS_REPLACED: kw_txn_reply_error(txn, time, "TRYAGAIN ", replaced); break;
     case KW_STATUS_NOMODULE: txn->lacks_module = true; break;
     case KW_STATUS_EVICTING: txn->lock_failure = kw_txn_lock_failure(txn->status); break;
@@ -255,7 +252,7 @@ static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
 static void schedule_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     unsigned failures = txn->summary.attempts;
     uint64_t limit_us = failures < 5 ? 125ULL << failures : txn->conflicts ? MAX_BACKOFF_US : MAX_RETRY_DELAY_US;
-    enter(txn, KW_PHASE_STARTING, time->now_us + next_random(txn) % limit_us);
+    kw_txn_enter(txn, KW_PHASE_STARTING, time->now_us + next_random(txn) % limit_us);
 }
 
 /* ---- Phase completion */
@@ -404,20 +401,6 @@ static void continue_hops(struct kw_txn *txn, const struct kw_txn_time *time) {
     advance(txn, is_locked || txn->hops.takes_lock ? KW_PHASE_HOPPING : KW_PHASE_ACQUIRING);
 }
 
-/* Continues from the transaction record alone, without the reply to BEGIN. */
-static void continue_from_record(struct kw_txn *txn, const struct kw_txn_time *time) {
-    txn->attempt.committed = txn->attempt.can_lock = true;
-    txn->progress_us = time->now_us;
-    rewind_hops(&txn->hops);
-    kw_slot_set_add(&txn->attempt.locked, txn->home_slot);
-    if (txn->attempt.has_token)
-        kw_slot_set_add(&txn->attempt.locked, kw_slot_of_key(KW_TXN_TOKEN, strlen(KW_TXN_TOKEN)));
-    for (size_t i = 0; i < txn->program.key_count && txn->recovering; i++) {
-        kw_slot_set_add(&txn->attempt.locked, txn->program.keys[i]->slot);
-    }
-    advance(txn, txn->program.needs_hops ? KW_PHASE_HOPPING : KW_PHASE_APPLYING);
-}
-
 static void end_beginning(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (txn->tries_home && txn->status != KW_STATUS_OK) {
         txn->tries_home = txn->status != KW_STATUS_RESTART && txn->status != KW_STATUS_WRITE;
@@ -436,25 +419,9 @@ static void end_beginning(struct kw_txn *txn, const struct kw_txn_time *time) {
         if (txn->attempt.committed) kw_slot_set_add(&txn->attempt.locked, txn->home_slot);
         advance(txn, KW_PHASE_APPLYING);
     } else if (txn->attempt.committed && !txn->attempt.distributed) {
-        continue_from_record(txn, time); /* BEGIN was not expected to commit, so it has not been replicated */
+        kw_txn_continue_from_record(txn, time); /* BEGIN was not expected to commit, so it has not been replicated */
     } else {
         continue_hops(txn, time);
-    }
-}
-
-static void end_recovery_resolving(struct kw_txn *txn, const struct kw_txn_time *time, bool first_check) {
-    if (txn->status == KW_STATUS_ABORTED || txn->status == KW_STATUS_GONE) {
-        advance(txn, KW_PHASE_PURGING);
-    } else if (txn->status != KW_STATUS_COMMITTED) {
-        if (txn->status == KW_STATUS_ERROR) txn->summary.fault = txn->detail.data + 1;
-        advance(txn, KW_PHASE_FINISHED); /* the sweeper tries again */
-    } else if (txn->takes_over) {
-        txn->summary.recovered = true;
-        continue_from_record(txn, time);
-    } else {
-        txn->takes_over = !first_check;
-        txn->retries++;
-        enter(txn, KW_PHASE_RESOLVING, first_check ? time->now_us + HEARTBEAT_TIMEOUT_US : 0);
     }
 }
 
@@ -462,9 +429,9 @@ static void end_resolving(struct kw_txn *txn, const struct kw_txn_time *time) {
     /* Without other shards' locks, BEGIN can finish without leaving a record. */
     bool never_ran = txn->attempt.distributed && time->now_us - txn->attempt.started_us < TOMBSTONE_US;
     if (txn->recovering) {
-        end_recovery_resolving(txn, time, txn->retries == 0);
+        kw_txn_end_recovery_check(txn, time, txn->retries == 0);
     } else if (txn->status == KW_STATUS_COMMITTED) {
-        continue_from_record(txn, time);
+        kw_txn_continue_from_record(txn, time);
     } else if (txn->status == KW_STATUS_GONE) {
         kw_txn_reply_lost(txn, time);
         release(txn, false);
@@ -588,7 +555,7 @@ static void end_phase(struct kw_txn *txn, const struct kw_txn_time *time, bool h
 
 /* ---- Interface */
 
-static struct kw_txn *create(struct kw_txn_program *program, const struct kw_txn_options *options,
+struct kw_txn *kw_txn_create(struct kw_txn_program *program, const struct kw_txn_options *options,
                              const struct kw_txn_time *time) {
     KW_ASSERT(options->cluster.shard_of && options->cluster.locking);
     KW_ASSERT(options->hop_script && options->read_script);
@@ -611,7 +578,7 @@ static struct kw_txn *create(struct kw_txn_program *program, const struct kw_txn
 
 struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_options *options,
                           const struct kw_txn_time *time) {
-    struct kw_txn *txn = create(program, options, time);
+    struct kw_txn *txn = kw_txn_create(program, options, time);
     program = &txn->program;
     KW_ASSERT(program->key_count == 0 || program->home_key < program->key_count);
     txn->home_slot = program->key_count ? program->keys[program->home_key]->slot : options->default_slot;
@@ -637,50 +604,6 @@ void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other) {
 void kw_txn_restart_timeout(struct kw_txn *txn, uint64_t now_us) {
     KW_ASSERT(txn->summary.attempts == 0);
     txn->progress_us = now_us;
-}
-
-static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_program *program,
-                                    const struct kw_txn_options *options, const struct kw_txn_time *time,
-                                    long long *deadline_ms) {
-    struct kw_txn_id_fields fields = {0};
-    if (!kw_txn_is_id(id)) return NULL;
-    struct kw_txn *txn = create(program, options, time);
-    memcpy(txn->id, id->data, id->len);
-    (void)kw_txn_parse_id(txn->id, &fields);
-    txn->home_slot = fields.home_slot;
-    txn->attempt.has_token = fields.has_token;
-    txn->attempt.token_len = fields.excludes_all ? 0 : SIZE_MAX;
-    txn->since_ms = fields.start_ms;
-    *deadline_ms = fields.deadline_ms;
-    return txn;
-}
-
-struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *program,
-                             const struct kw_txn_options *options, const struct kw_txn_time *time) {
-    long long deadline_ms;
-    struct kw_txn *txn = create_for_id(id, program, options, time, &deadline_ms);
-    if (!txn) return NULL;
-    txn->summary.attempts = 1;
-    txn->since_ms = time->wall_ms;
-    txn->crash.alone_until_us = time->now_us + HEARTBEAT_TIMEOUT_US;
-    continue_from_record(txn, time);
-    return txn;
-}
-
-struct kw_txn *kw_txn_recover(const struct kw_arg *id, unsigned slot, const struct kw_txn_options *options,
-                              const struct kw_txn_time *time) {
-    long long deadline_ms;
-    struct kw_txn *txn = create_for_id(id, &(struct kw_txn_program){.resp = 2}, options, time, &deadline_ms);
-    if (!txn) return NULL;
-    /* A deadline far in the future comes from a skewed clock. An early recovery is safe. */
-    if (deadline_ms >= time->wall_ms && deadline_ms <= time->wall_ms + MAX_DEADLINE_MS) {
-        kw_txn_free(txn);
-        return NULL;
-    }
-    txn->recovering = txn->replied = txn->crash.is_possible = true;
-    txn->seen_slot = (uint16_t)slot;
-    advance(txn, KW_PHASE_RESOLVING);
-    return txn;
 }
 
 void kw_txn_free(struct kw_txn *txn) {
@@ -755,7 +678,7 @@ void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn
     struct kw_txn_step *step = KW_CONTAINER_OF(call, struct kw_txn_step, call);
     if (step == txn->renewal) {
         if (outcome == KW_TXN_REPLIED && kw_txn_is_success(reply) && time->now_us < txn->crash.alone_until_us)
-            txn->crash.alone_until_us = txn->renew_us + (HEARTBEAT_TIMEOUT_US - RENEW_US);
+            txn->crash.alone_until_us = txn->renew_us + (KW_TXN_HEARTBEAT_TIMEOUT_US - RENEW_US);
         txn->renewal = NULL;
         kw_txn_step_free(step);
         return;

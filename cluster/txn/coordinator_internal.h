@@ -1,4 +1,4 @@
-/* The coordinator's state, shared by coordinator.c (decisions), step_requests.c (requests) and step_replies.c. */
+/* The coordinator's state, shared by coordinator.c and recovery.c (decisions), step_requests.c and step_replies.c. */
 #pragma once
 
 #include "cluster/migration/slot_set.h"
@@ -9,6 +9,11 @@
  * lock a token, which is this name followed by a prefix of all their keys. It excludes wider and narrower tokens.
  */
 #define KW_TXN_TOKEN "keyway:{@@@@}token:"
+
+enum {
+    KW_TXN_MAX_DEADLINE_MS = 16000,
+    KW_TXN_HEARTBEAT_TIMEOUT_US = 400 * 1000, /* without a heartbeat, before a recovery takes over */
+};
 
 enum kw_txn_phase {
     KW_PHASE_STARTING,
@@ -184,6 +189,21 @@ static inline struct kw_txn_reply *kw_txn_first_reply(const struct kw_txn *txn, 
 static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
     return txn->attempt.has_token && txn->prefix.len < txn->attempt.token_len;
 }
+
+/* Allocates a transaction in its first phase. `program` is moved into it. */
+struct kw_txn *kw_txn_create(struct kw_txn_program *program, const struct kw_txn_options *options,
+                             const struct kw_txn_time *time);
+
+/* Performs every phase transition. The phase's steps are created no earlier than `plan_us`. */
+void kw_txn_enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us);
+
+void kw_txn_rewind_hops(struct kw_txn_hops *hops);
+
+/* Continues from the transaction record alone, without the reply to BEGIN. */
+void kw_txn_continue_from_record(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Ends a recovery's KW_PHASE_RESOLVING. */
+void kw_txn_end_recovery_check(struct kw_txn *txn, const struct kw_txn_time *time, bool first_check);
 
 /* Writes the ID of a new attempt. module/txn/steps_internal.h describes it. */
 void kw_txn_set_id(struct kw_txn *txn, const struct kw_txn_time *time);

@@ -9,7 +9,7 @@ struct kw_script_stats {
     uint64_t calls, errors, slow;
     uint64_t total_us, max_us;
     uint64_t shards;   /* bitmap of the nodes it ran on, by node number modulo 64 */
-    uint64_t reported; /* `calls` at the last report: see proxy/scripting/registry.c */
+    uint64_t reported; /* `calls` at the last report: see proxy/scripting/share_scripts_between_proxies.c */
     uint32_t buckets[KW_SCRIPT_BUCKETS];
 };
 

@@ -6,7 +6,7 @@
 /* ---- api.c */
 void kw_api_unref(struct kw_api *api);
 
-/* ---- session.c */
+/* ---- client_connection.c */
 void kw_api_accept(struct kw_api *api, uv_stream_t *listener, bool tls);
 void kw_api_close_session(struct kw_api_session *session);
 /* Resumes sessions whose delay after a wrong secret has expired. Runs once per second. */
@@ -47,7 +47,7 @@ void kw_api_run_deferred_read(struct kw_api_pending *pending);
 /* Runs a KW_API_RERUN command until its record meets no version conflict. */
 void kw_api_call_rerunning(struct kw_api_call *call);
 
-/* ---- watch.c */
+/* ---- push_slot_map.c */
 struct kw_api_watchers *kw_api_watchers_new(void);
 void kw_api_watchers_free(struct kw_api_watchers *watchers);
 void kw_api_watch_heartbeat(struct kw_api *api);          /* sends a heartbeat to all watchers */

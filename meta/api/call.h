@@ -1,9 +1,9 @@
 /*
  * The interface between the API and the features that implement its commands. Everything runs on the loop's thread.
  *
- * session.c parses a request. dispatch.c finds its command and runs the handler, for a read after the quorum has
- * confirmed it (call.c). The handler writes its reply to call->out, or creates a pending reply and completes it later.
- * Replies are sent in request order (pending.c), with one write per loop iteration.
+ * client_connection.c parses a request. dispatch.c finds its command and runs the handler, for a read after the quorum
+ * has confirmed it (call.c). The handler writes its reply to call->out, or creates a pending reply and completes it
+ * later. Replies are sent in request order (pending.c), with one write per loop iteration.
  */
 #pragma once
 
@@ -102,7 +102,7 @@ struct kw_api_watch {
     bool leader_only;    /* receives only leader changes and, if subscribed, lock events */
     bool lock_events;    /* subscribed to lock events */
     bool due;            /* the map changed while a long reply was being sent */
-    unsigned topics_due; /* the same for the topics in watch.c, one bit each */
+    unsigned topics_due; /* the same for the topics in push_slot_map.c, one bit each */
 };
 
 struct kw_api_session {
@@ -239,7 +239,7 @@ void *kw_api_feature_state(const struct kw_api *api, const struct kw_api_feature
 void kw_api_close_handle(struct kw_api *api, uv_handle_t *handle);
 bool kw_api_needs_secret(const struct kw_api *api);
 
-/* ---- connection.c */
+/* ---- connection_commands.c */
 /* Compares in constant time. */
 bool kw_api_secret_equals(const char *secret, const struct kw_arg *given);
 /* Returns true if AUTH accepts these credentials. */
@@ -256,7 +256,7 @@ const struct kw_api_command *kw_api_find(const struct kw_api_commands *table, co
  */
 bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *call, bool *require_linear);
 
-/* ---- session.c, pending.c */
+/* ---- client_connection.c, pending.c */
 /* Logs that the session sent a wrong secret, and delays its next request. */
 void kw_api_auth_failed(struct kw_api_session *session);
 /* Queues output for the end of the loop iteration. Returns false if it closed the session (no memory, or limit). */
@@ -267,7 +267,7 @@ size_t kw_api_unread_bytes(const struct kw_api_session *session);
 void kw_api_tag_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_session *session);
 kw_api_handler kw_api_tagged;
 
-/* ---- watch.c */
+/* ---- push_slot_map.c */
 /* Returns the version of the last script flush, or 0 if there was none. */
 uint64_t kw_api_scripts_flushed(const struct kw_api *api);
 void kw_api_watch_request_reports(struct kw_api *api); /* see meta/status/proxy_reports.c */

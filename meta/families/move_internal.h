@@ -49,7 +49,7 @@ struct kw_family_mover {
     char error[512];
 };
 
-/* ---- move.c */
+/* ---- move_keys.c */
 
 /* Completes the request with the current outcome, and makes the mover idle. */
 void kw_mover_end_change(struct kw_family_mover *mover);

@@ -94,7 +94,7 @@ struct kw_migration {
     bool is_leader;
 };
 
-/* Distributes the transfers of the recorded operation among its migrations (migrator.c). */
+/* Distributes the transfers of the recorded operation among its migrations (parallel_sources.c). */
 struct kw_migrator {
     struct kw_migration sources[KW_MIGRATION_SOURCES_MAX];
     struct kw_migration_op op; /* owned; as recorded, or ENDED */
@@ -149,7 +149,7 @@ void kw_migration_refresh(struct kw_migration *mig, bool is_leader);
 /* The last source to finish its reply handlers frees the migrator. */
 void kw_migration_stop(struct kw_migration *mig);
 
-/* ---- migrator.c */
+/* ---- parallel_sources.c */
 
 /* Turns `next` into a wait if it would conflict with what another source is doing. */
 void kw_migrator_admit(struct kw_migration *mig, struct kw_migration_next *next);

@@ -97,7 +97,8 @@ static bool on_clients(struct kw_migration *mig, const redisReply *reply) {
     return ok;
 }
 
-/* Keeps out an earlier batch that has yet to connect (module/migration.c). Then closes the connections of the others.
+/* Keeps out an earlier batch that has yet to connect (module/migration_guards.c). Then closes the connections of the
+ * others.
  */
 void kw_migration_accept_window(struct kw_migration *mig) {
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);

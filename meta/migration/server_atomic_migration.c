@@ -4,8 +4,8 @@
  * target, or with no job left on either node.
  *
  * The nodes hand the slots over only with permits, which the leader renews while the target's replicas keep up. The
- * module does the rest (module/migration.c). If the source has committed and the target fails, the leader completes or
- * revokes the handover once the target's shard has a primary again.
+ * module does the rest (module/migration_guards.c). If the source has committed and the target fails, the leader
+ * completes or revokes the handover once the target's shard has a primary again.
  */
 #include <hiredis/hiredis.h>
 #include <limits.h>

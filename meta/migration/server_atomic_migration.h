@@ -57,7 +57,7 @@ struct kw_atomic_state {
 void kw_atomic_check(struct kw_migration *mig);
 /*
  * ACCEPT and CONFIRM: keeps an earlier job from deleting the imported keys when a replica of the target is promoted
- * (module/migration.c). A replica that has needed a full synchronization misses the first call.
+ * (module/migration_guards.c). A replica that has needed a full synchronization misses the first call.
  */
 void kw_atomic_keep_imports(struct kw_migration *mig);
 /*

@@ -1,6 +1,6 @@
 /*
  * Format levels define which records and snapshots a metadata node can read. Level 1 is the original format. A new
- * format gets a higher level and is written only after every member reports support for it (raft/node_members.c).
+ * format gets a higher level and is written only after every member reports support for it (raft/membership_changes.c).
  * Older formats always remain readable. See docs/decisions/0009-format-levels.md.
  */
 #pragma once

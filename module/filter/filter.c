@@ -23,7 +23,7 @@
 #include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
 #include "module/lib/slots.h"
-#include "module/migration.h"
+#include "module/migration_guards.h"
 #include "module/script_key_names.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"

@@ -1,4 +1,4 @@
-/* Translates between the two servers' protocols and the terms of module/migration.c. */
+/* Translates between the two servers' protocols and the terms of module/migration_guards.c. */
 #include "module/server/atomic_migration.h"
 
 #include <stdio.h>

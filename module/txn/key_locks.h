@@ -9,7 +9,7 @@
 
 #define KW_EVICTION_THRESHOLD 0.9f /* of maxmemory */
 
-extern int kw_locked_slots; /* how many slots have a lock hash; only key_locks.c changes it */
+extern int kw_locked_slots; /* how many slots have a lock hash; only locked_slot_index.c changes it */
 
 rm_key_event_fn kw_locks_on_key_event;
 /* Requests a check of every known lock hash, because keys may have disappeared without a keyspace event. */

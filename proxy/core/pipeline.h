@@ -110,7 +110,7 @@ static inline bool kw_pipeline_is_cut_off(const struct kw_pipeline *pipeline) {
     return pipeline->cold && pipeline->cold->cut_off;
 }
 
-/* Callbacks from the lower layers into a client's session. The table is in session/session.c. */
+/* Callbacks from the lower layers into a client's session. The table is in session/client_connection.c. */
 struct kw_pipeline_client {
     /* Closes the client and drops its unsent replies. */
     void (*close)(struct kw_pipeline *pipeline);

@@ -105,7 +105,7 @@ enum { KW_UNRESPONSIVE_US = 250 * 1000 };
 
 enum { KW_TRACKING_CLOCK_MASK = (1 << 30) - 1 };
 
-/* The state of a request with KW_REQF_TRACKING; see tracking/reads.c. */
+/* The state of a request with KW_REQF_TRACKING; see tracking/record_reads.c. */
 struct kw_request_tracking {
     uint32_t at : 30;     /* the low bits of worker->tracking_clock before it ran */
     uint32_t tracked : 1; /* it has run on a link with CLIENT TRACKING */

@@ -31,7 +31,7 @@ struct kw_slow_entry {
     struct kw_slow_times times;
     uint64_t client_id; /* 0: the client had disconnected */
     size_t argc;
-    struct kw_str packed; /* owned; the client's name and the arguments, packed by slowlog.c */
+    struct kw_str packed; /* owned; the client's name and the arguments, packed by slowlog_recording.c */
     union kw_address address;
     char script[KW_SCRIPT_TITLE_SIZE]; /* the name of its script or function, or else the digest; may be empty */
 };

@@ -35,7 +35,7 @@ struct kw_worker_clients {
     size_t count;
     _Atomic size_t load;          /* `count` plus the clients still in the mailbox; the main thread reads it */
     struct kw_pipeline *dirty;    /* list of those with replies to write or requests to dispatch */
-    struct kw_session *lingerers; /* list; see session/session.c */
+    struct kw_session *lingerers; /* list; see session/client_connection.c */
     size_t lingerer_count;
     struct kw_evict evict;
 };
@@ -46,7 +46,7 @@ struct kw_worker_links {
     size_t awaited;           /* requests in flight, of all clients */
     bool recheck_paused;      /* a slow client has read, so paused links may be able to resume */
     uint64_t no_fds_until_us; /* out of descriptors: open no private link before this time */
-    uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see upstream/script_load.c */
+    uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see upstream/script_preload.c */
     uint8_t module;           /* the enum kw_module_state that a node has reported most recently */
     bool has_missed_module;   /* some node has reported that it lacks the module */
 };
@@ -73,7 +73,7 @@ struct kw_worker_scripts {
 struct kw_worker_keyspace {
     struct kw_family_stats *family_uses;          /* reset when the families change */
     uint64_t family_reported, family_reported_us; /* their last reported total, and when; see families/stats.c */
-    uint64_t families_polled_us;                  /* see families/switch.c */
+    uint64_t families_polled_us;                  /* see families/apply_new_families.c */
     uint64_t families_serial;                     /* the nodes' serial of the current families; 0: they store none */
     char renamed[1024];                           /* the current command; see kw_map_single_key() */
 };
@@ -135,7 +135,7 @@ struct kw_worker {
     struct kw_meta_client *leader; /* NULL until needed; see leader_client.h */
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;
-    uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/reads.c */
+    uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/record_reads.c */
     struct kw_monitor_state *monitor;
     struct kw_users *users; /* see acl/user_store.h */
     uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/prefix_emulation.h */

@@ -1,6 +1,6 @@
 /*
- * Plans and dispatches a command that admission.c has let through, or passes it to a feature's stage (core/features.h).
- * The run_*() functions return false if it must wait.
+ * Plans and dispatches a command that admit_or_reject.c has let through, or passes it to a feature's stage
+ * (core/features.h). The run_*() functions return false if it must wait.
  */
 #include "proxy/dispatch/run.h"
 
@@ -239,7 +239,7 @@ static void run_on_all_shards(const struct kw_call *call) {
     kw_str_deinit(&frame);
 }
 
-/* Updates the stored scripts after SCRIPT LOAD and SCRIPT FLUSH. registry.c handles EVAL. */
+/* Updates the stored scripts after SCRIPT LOAD and SCRIPT FLUSH. scripting/registry.h handles EVAL. */
 static void update_script_cache(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
     struct kw_worker *worker = session->worker;
     struct kw_scripts *scripts = worker->server->scripts;

@@ -19,15 +19,16 @@ kw_command_handler kw_cmd_keyway_databases;
 
 enum { KW_CURSOR_SIZE = 24 };
 
-/* database.c: takes a script's reply to one page, which is the next cursor. Returns false for any other reply. */
+/* dbsize_and_randomkey.c: takes a script's reply to one page, which is the next cursor. Returns false for any other
+ * reply. */
 bool kw_take_cursor(struct kw_worker *worker, struct kw_outq *reply, char cursor[KW_CURSOR_SIZE]);
 
 /* flush.c: runs a FLUSHALL or FLUSHDB with valid options. The client's later commands wait for its reply. */
 void kw_flush_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /*
- * database.c: runs a flush, KEYS, or DBSIZE for one of several databases. Returns false for other commands. The caller
- * then broadcasts the command unchanged.
+ * dbsize_and_randomkey.c: runs a flush, KEYS, or DBSIZE for one of several databases. Returns false for other commands.
+ * The caller then broadcasts the command unchanged.
  */
 bool kw_database_try_run(const struct kw_call *call);
 

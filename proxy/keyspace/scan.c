@@ -1,6 +1,6 @@
 /*
  * SCAN and KEYS across all shards, for database 0 and distributed databases. SCAN in a numbered database
- * that is stored in one slot is rewritten by dispatch/key_mapping.c instead.
+ * that is stored in one slot is rewritten by dispatch/rewrite_key_names.c instead.
  *
  * SCAN visits the shards in order of their lowest slot, which a failover does not change. It restarts a shard if its
  * process has changed, and all shards if slots have migrated (scan_cursor.h). Keys may repeat, but none is missed.

@@ -1,6 +1,7 @@
 /*
  * Acknowledges SCRIPT FLUSH. A worker's store may reach the service after the flush, and the worker then deletes the
- * script (scripting/registry.c). The acknowledgment therefore waits until no worker has a write in flight.
+ * script (scripting/share_scripts_between_proxies.c). The acknowledgment therefore waits until no worker has a write in
+ * flight.
  */
 #include "proxy/meta/script_flush.h"
 
@@ -59,7 +60,8 @@ void kw_flush_apply(struct kw_flush *flush, uint64_t version) {
     /* The first version is only a baseline: that flush happened before this process connected. */
     if (flush->has_version && version > flush->version) kw_scripts_clear(flush->server->scripts);
     flush->has_version = true;
-    /* A lagging node pushes an older version. New ones always increase, even after a restore (meta/machine/apply.c). */
+    /* A lagging node pushes an older version. New ones always increase, even after a restore
+     * (meta/machine/apply_log_entries.c). */
     if (version > flush->version) flush->version = version;
     poll_workers(flush);
 }

@@ -1,5 +1,5 @@
-/* Private state shared by pubsub.c (clients), topic.c, channel_routing.c and owner_change.c (placement), and
- * node_subscriptions.c (connections). */
+/* Private state shared by subscribe_and_deliver.c (clients), topic_placement.c, channel_routing.c and owner_change.c
+ * (placement), and node_subscriptions.c (connections). */
 #pragma once
 
 #include <sys/queue.h>
@@ -143,7 +143,7 @@ struct kw_pubsub {
     bool needs_placement;                   /* some topic is not subscribed where it should be */
 };
 
-/* ---- topic.c */
+/* ---- topic_placement.c */
 struct kw_topic *kw_topic_find(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const void *name, size_t len);
 struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const char *name, size_t len);
 /* Call after the last member has left. */
@@ -229,7 +229,7 @@ struct kw_outq *kw_cut_route(const struct kw_cut *cut, struct kw_session *sessio
 /* Removes the subscriber from its cut, if it is in one. */
 void kw_cut_leave(struct kw_subscriber *sub);
 
-/* ---- pubsub.c */
+/* ---- subscribe_and_deliver.c */
 /* Delivers a message to all subscribers. `frame` is a RESP3 push, or NULL to close them for lack of memory. */
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame);
 /* Appends the frame from offset `skip` on. Large pieces are shared. Returns 0 or KW_ENOMEM. */

@@ -16,7 +16,8 @@ struct kw_worker;
  */
 bool kw_abandoned_adopt(struct kw_link *link, struct kw_request *req);
 
-/* Does the same for a timed-out request, through the `placeholder` that took its place on the link (see reply.c). */
+/* Does the same for a timed-out request, through the `placeholder` that took its place on the link (see
+ * replies_and_lost_links.c). */
 bool kw_abandoned_replace(struct kw_link *link, struct kw_request *placeholder, const struct kw_request *req);
 
 /*

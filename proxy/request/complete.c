@@ -1,6 +1,6 @@
 /*
  * Records statistics for completed requests and moves buffered replies to the client. Most requests have no buffered
- * reply, because reply.c has written it directly to pipeline->out.
+ * reply, because replies_and_lost_links.c has written it directly to pipeline->out.
  */
 #include "proxy/request/complete.h"
 

@@ -23,7 +23,7 @@
 
 enum {
     RECENT_US = 500 * 1000,
-    PARKED_US = 1000 * 1000,     /* several sweeps; see proxy/txn/recovery.c */
+    PARKED_US = 1000 * 1000,     /* several sweeps; see proxy/txn/stale_lock_sweep.c */
     PARKED_WAIT_US = 100 * 1000, /* in a parked slot, for the locks of other transactions */
 };
 

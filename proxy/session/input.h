@@ -1,4 +1,4 @@
-/* The input state of a client, shared by input.c, which parses commands, and dispatch/run.c, which runs them. */
+/* The input state of a client, shared by parse_input.c, which parses commands, and dispatch/run.c, which runs them. */
 #pragma once
 
 #include "base/buffer.h"

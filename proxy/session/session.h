@@ -33,8 +33,8 @@ struct kw_session_cold {
     size_t free_bytes;                    /* error output that is exempt from max-bytes */
     uint64_t throttled_until_us;          /* end of the delay after a failed login */
     struct kw_request *unconfirmed;       /* owned; see pop_delivery.h */
-    struct kw_lock_call *lock;            /* owned; see locks/lock.c */
-    struct kw_lock_lease *leases;         /* owned; see locks/lock.c */
+    struct kw_lock_call *lock;            /* owned; see locks/forward_lock_commands.c */
+    struct kw_lock_lease *leases;         /* owned; see locks/forward_lock_commands.c */
     struct kw_script_query *script_query; /* borrowed; the next command waits for it; see scripting/registry.h */
     struct kw_session *script_next;       /* next session that waits for the same query */
     bool script_query_done;               /* the query has completed */
@@ -42,7 +42,7 @@ struct kw_session_cold {
     const char *script_error;             /* static; the error to return, or NULL to run the command */
 };
 
-/* Where MOVING may send a client; see drain/clients.c. */
+/* Where MOVING may send a client; see drain/close_clients.c. */
 enum kw_moving_endpoint {
     KW_MOVING_OFF,
     KW_MOVING_TO_ANY,  /* an IP address or a host name */
@@ -81,7 +81,7 @@ struct kw_session {
     bool by_cluster_port : 1; /* a cluster client: see commands/cluster.c */
     bool by_unix_socket : 1;
     bool all_replied : 1;     /* all replies have been written */
-    bool lingering : 1;       /* it is closed, but its socket is not yet; see session.c */
+    bool lingering : 1;       /* it is closed, but its socket is not yet; see client_connection.c */
     bool quiet : 1;           /* no input since the last tick, while it lingers */
     bool tracks_delivery : 1; /* the current reply is being copied; see pop_delivery.h */
     bool no_evict : 1;
@@ -185,7 +185,7 @@ static inline int kw_session_resp(const struct kw_session *session) {
 /* Adds the worker's counters, and its current clients, requests and links, to `sum`. */
 void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker);
 
-/* Input parsing (input.c). */
+/* Input parsing (parse_input.c). */
 void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t off, size_t len);
 void kw_intake_resume(struct kw_session *session);
 void kw_intake_free(struct kw_session *session);

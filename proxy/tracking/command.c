@@ -1,6 +1,6 @@
 /*
  * CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR. Checks and error texts are those of Redis 7.0 (networking.c:
- * clientCommand, tracking.c).
+ * clientCommand, send_invalidations.c).
  */
 #include <string.h>
 

@@ -1,10 +1,10 @@
 /*
  * Private state of CLIENT TRACKING, shared by the files in this directory. Worker thread only.
  *
- *   tracking.c   the tracking clients, and the messages to them
- *   feed.c       the connections on which the nodes report changes
- *   forward.c    the delivery of invalidations to REDIRECT targets
- *   reads.c      which client has read which key, and what each request means for that
+ *   send_invalidations.c   the tracking clients, and the messages to them
+ *   node_connections.c       the connections on which the nodes report changes
+ *   redirect_targets.c    the delivery of invalidations to REDIRECT targets
+ *   record_reads.c      which client has read which key, and what each request means for that
  *
  * Key names are stored names, until a message is written to a client.
  */
@@ -73,12 +73,12 @@ struct kw_tracking_state {
     struct kw_tracking_feed feeds[KW_FEED_KINDS][2]; /* RESP2 and RESP3 */
     bool denied;                                     /* a node has rejected CLIENT TRACKING */
 
-    /* forward.c */
+    /* redirect_targets.c */
     struct kw_tracking_target *targets; /* owned array */
     size_t target_count;
     LIST_HEAD(, kw_tracking_outbox) outboxes; /* owned */
 
-    /* reads.c */
+    /* record_reads.c */
     struct kw_table keys, reads;
     TAILQ_HEAD(, kw_tracking_key) by_age; /* owned; the least recently read key is first */
     size_t bytes;                         /* of the keys and reads */
@@ -88,7 +88,7 @@ struct kw_tracking_state {
     } recent[KW_RECENT_BUCKETS];
 };
 
-/* ---- tracking.c. None of these functions closes a client or frees a tracker. */
+/* ---- send_invalidations.c. None of these functions closes a client or frees a tracker. */
 
 /* Returns the session's tracker, or NULL. */
 struct kw_tracker *kw_tracker_of(const struct kw_session *session);
@@ -110,7 +110,7 @@ void kw_tracking_on_change(struct kw_tracking_feed *feed, const struct kw_arg *k
 /* Call when a node has confirmed a BCAST feed's prefixes. `after_gap`: it has not reported changes until now. */
 void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap);
 
-/* ---- forward.c */
+/* ---- redirect_targets.c */
 
 #define KW_FLUSH_FRAME ">2\r\n$10\r\ninvalidate\r\n_\r\n"
 
@@ -123,7 +123,7 @@ void kw_tracking_forward(struct kw_tracker *tracker, struct kw_arg frame);
 /* Closes the targets that other proxies can no longer reach, so that their clients flush their caches. */
 void kw_tracking_check_targets(struct kw_worker *worker);
 
-/* ---- feed.c */
+/* ---- node_connections.c */
 
 static inline bool kw_tracking_feed_is_bcast(const struct kw_tracking_feed *feed) {
     return feed->kind >= KW_FEED_PREFIXES;
@@ -138,7 +138,7 @@ bool kw_tracking_feed_is_confirmed(const struct kw_tracking_feed *feed);
 /* Opens missing links, and closes those that are not needed, which is all of them unless `is_used`. */
 void kw_tracking_feed_tick(struct kw_tracking_feed *feed, bool is_used);
 
-/* ---- reads.c */
+/* ---- record_reads.c */
 
 /* Records that the key has changed, and invalidates it for the clients that have read it if `notifies`. */
 void kw_reads_on_change(struct kw_worker *worker, struct kw_arg key, bool notifies);

@@ -84,5 +84,5 @@ void kw_tracking_tick(struct kw_worker *worker);
 void kw_tracking_remove_target(struct kw_session *session);
 bool kw_tracking_is_target(const struct kw_session *session);
 
-/* Delivers another proxy's invalidations to the REDIRECT targets on this one. See forward.c. */
+/* Delivers another proxy's invalidations to the REDIRECT targets on this one. See redirect_targets.c. */
 extern const struct kw_peer_command kw_tracking_invalidate_command;

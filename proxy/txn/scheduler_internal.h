@@ -192,7 +192,7 @@ void kw_txn_run_free(struct kw_txn_run *run);
 void kw_txn_run_wake(struct kw_txn_run *run);
 struct kw_txn_time kw_txn_now(struct kw_worker *worker);
 
-/* recovery.c: looks for the locks of dead coordinators, if that is due. */
+/* stale_lock_sweep.c: looks for the locks of dead coordinators, if that is due. */
 void kw_txn_recovery_sweep(struct kw_txn_scheduler *scheduler);
 
 /* slot_affinity.c: records which keys and slots a finished transaction has used together. */

@@ -555,7 +555,7 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
     if (req->flags & KW_REQF_RUN && req->flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
         kw_confirm_schedule(link, req->start_us, req->replicas);
-    /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in reply.c. */
+    /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in replies_and_lost_links.c. */
     if (req->flags & KW_REQF_ANY_SLOT) link->repeated++;
     return req->flags & KW_REQF_TRACKING ? kw_features.tracking_send(link, req, bytes, len) : 0;
 }

@@ -67,7 +67,7 @@ struct kw_handshakes {
 
 enum { KW_RTT_KEPT = 4 };
 
-/* Round-trip times, for `read-from nearest`: see request/route.c. */
+/* Round-trip times, for `read-from nearest`: see request/choose_node_and_link.c. */
 struct kw_rtt {
     uint32_t us[KW_RTT_KEPT]; /* recent samples; 0: none */
     unsigned next;
@@ -171,7 +171,8 @@ struct kw_link {
     struct kw_request *streaming;      /* borrowed; its bytes are still arriving from the client */
     uint64_t enqueued;                 /* total bytes ever queued */
     struct kw_request *rejected_setup; /* owned list of setup commands to resend to a busy node */
-    struct kw_reply_counts *counts; /* owned; for the next reply with subscriber counts: see pubsub/count_replies.c */
+    struct kw_reply_counts
+        *counts; /* owned; for the next reply with subscriber counts: see pubsub/publish_reply_count.c */
     struct kw_confirm confirm;
     struct kw_key_locks locks;
     struct kw_reply_scan scan;
@@ -183,8 +184,8 @@ struct kw_link {
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
     uint32_t run;                      /* identifies the node's process; 0: unknown. See node_history.h */
     uint32_t identity;                 /* the start of the ID of the node that has the address; 0: unknown */
-    uint64_t families_serial;          /* a replica has at least these key families; see request/route.c */
-    uint64_t families_asked;           /* the serial that is being checked, or 0 */
+    uint64_t families_serial; /* a replica has at least these key families; see request/choose_node_and_link.c */
+    uint64_t families_asked;  /* the serial that is being checked, or 0 */
     uint64_t connect_deadline_us;
     TAILQ_ENTRY(kw_link) queued_entry; /* in node->handshakes.waiting while it is QUEUED */
     uint64_t last_read_us;
@@ -226,7 +227,7 @@ static inline bool kw_link_is_durable(const struct kw_link *link) {
     return link->kind == KW_LINK_DURABLE || link->kind == KW_LINK_DURABLE3;
 }
 
-/* Callbacks from links into request/. The table is in request/reply.c. */
+/* Callbacks from links into request/. The table is in request/replies_and_lost_links.c. */
 struct kw_link_user {
     /* Processes bytes from the node. Returns false on a protocol error. */
     bool (*received)(struct kw_link *link, struct kw_chunk *chunk, size_t len);

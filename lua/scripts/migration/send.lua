@@ -10,7 +10,7 @@ return with_marker('mute', function(is_muted)
   local backup, host, port = ARGV[2], ARGV[3], ARGV[4]
   local login = ARGV[5] -- the AUTH arguments of MIGRATE, each after a newline
   local timeout_ms, keeps_values, lists_names = ARGV[6], ARGV[7] == '1', ARGV[8] == '1'
-  local ticket = ARGV[9] -- see module/migration.c
+  local ticket = ARGV[9] -- see module/migration_guards.c
   local FIRST_COUNT = 10 -- for each slot, the number of its keys and then their names
 
   local key_count, expiries, names = 0, {}, {}

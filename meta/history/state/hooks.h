@@ -4,7 +4,7 @@
 #include "meta/history/state/history.h"
 #include "meta/state/state_internal.h"
 
-/* ---- store.c */
+/* ---- event_store.c */
 /* Appends the event with the next ID and the time of the current entry. Its texts must not be in the events table. */
 void kw_history_append(struct kw_meta_state *state, const struct kw_event *event);
 void kw_history_count_failover(struct kw_meta_state *state, unsigned shard, unsigned outcome);

@@ -1,6 +1,6 @@
 /*
  * Declarations shared by the lock files:
- *   lock.c        encoding and applying requests
+ *   grant_and_release.c        encoding and applying requests
  *   wait_queue.c  holder lists, wait queues and provisional grants
  *   store.c       storage of locks, claims and sessions, and snapshot validation
  */

@@ -25,7 +25,7 @@
 #include "proxy/upstream/script_load.h"
 #include "proxy/upstream/upstream.h"
 
-enum { SET_MAX = 8192, HALF_FULL = SET_MAX / 2 }; /* as in upstream/script_load.c */
+enum { SET_MAX = 8192, HALF_FULL = SET_MAX / 2 }; /* as in upstream/script_preload.c */
 
 static struct kw_server server;
 static struct kw_scripts *scripts;

@@ -1,6 +1,6 @@
 /*
- * The lease on the simulated nodes. The rule is the real one (module/lease/validity.c). This file stands in for the
- * code around it: the bus messages, KW.LEASE and INFO of module/lease/lease.c, and the fence of
+ * The lease on the simulated nodes. The rule is the real one (module/lease/grant_and_expiry_rules.c). This file stands
+ * in for the code around it: the bus messages, KW.LEASE and INFO of module/lease/lease_messages.c, and the fence of
  * module/lease/stop_serving.c.
  */
 #include <string.h>

@@ -1,7 +1,7 @@
 /*
  * The data directory and the files that Keyway adds to libraft's. Opening creates and locks the directory, then
- * verifies its identity and log (disk_scan.c). This file owns the descriptors of the directory and the lock file. The
- * kernel releases the lock when the process exits for any reason.
+ * verifies its identity and log (log_recovery.c). This file owns the descriptors of the directory and the lock file.
+ * The kernel releases the lock when the process exits for any reason.
  *
  * Opening fails if another process holds the lock, the directory belongs to another node or has unrelated files, the
  * log is corrupt, or I/O fails. Each error names the file and the fix.

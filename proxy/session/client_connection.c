@@ -1,5 +1,5 @@
 /*
- * Accepts, reads, writes and closes client connections. input.c parses the input, and backpressure.c applies
+ * Accepts, reads, writes and closes client connections. parse_input.c parses the input, and backpressure.c applies
  * backpressure. kw_session_close() drops outstanding replies, while a half-close delivers them first. The close
  * callback frees the session.
  */

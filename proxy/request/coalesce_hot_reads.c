@@ -193,7 +193,7 @@ void kw_coalesce_send_alone(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     kw_coalesce_leave(req);
     kw_dispatch_new(pipeline, req, NULL, 0); /* may free `req` */
-    /* It may time out before earlier requests on its link; see can_stop_scan() in reply.c. */
+    /* It may time out before earlier requests on its link; see can_stop_scan() in replies_and_lost_links.c. */
     const struct kw_request *sent = pipeline->active_head;
     if (sent && sent->state == KW_REQ_INFLIGHT) sent->link->repeated++;
 }

@@ -1,5 +1,5 @@
 /* Guards slot migrations: the handover of an atomic one, and the late batches of one that moves key by key. */
-#include "module/migration.h"
+#include "module/migration_guards.h"
 
 #include <string.h>
 

@@ -152,7 +152,7 @@ static bool add_limit(struct kw_mapping *mapping, long long length) {
     return kw_mapping_replace(mapping, mapping->cmd, &text);
 }
 
-/* Requires replica acknowledgments for the command, and makes proxy/request/durable.c look at it. */
+/* Requires replica acknowledgments for the command, and makes proxy/request/durable_writes.c look at it. */
 static void require_replicas(struct kw_worker *worker, struct kw_call *call, long long replicas) {
     call->replicas = (uint8_t)replicas;
     if (worker->routes.durable) return;

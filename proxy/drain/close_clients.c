@@ -31,7 +31,7 @@ struct kw_worker_drain {
     uint64_t grace_until_us;
     uint64_t borrowed_until_us; /* a shorter grace period; see kw_flow_is_just_borrowed() */
     uint64_t deadline_us;       /* for requests in flight; postponed while any client uses the grace period */
-    uint64_t linger_until_us;   /* busy clients can read their last replies until then; see session/session.c */
+    uint64_t linger_until_us; /* busy clients can read their last replies until then; see session/client_connection.c */
 };
 
 static void on_plan(struct kw_worker *worker, void *ctx) {

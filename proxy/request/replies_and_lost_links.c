@@ -450,7 +450,7 @@ static struct kw_request *leave_placeholder(struct kw_link *link, struct kw_requ
     placeholder->link_next = req->link_next;
     placeholder->link_end = req->link_end;
     placeholder->sent_us = req->sent_us;
-    placeholder->flags = req->flags & KW_REQF_SCRIPT; /* the script keeps running; see upstream.c */
+    placeholder->flags = req->flags & KW_REQF_SCRIPT; /* the script keeps running; see connection_pools.c */
     placeholder->reply_type = req->reply_type;
     placeholder->skip = req->skip;
     for (struct kw_request **at = &link->head; *at; at = &(*at)->link_next) {

@@ -1,6 +1,6 @@
 /*
- * Manages a worker's tracking clients, and writes their invalidations. In the default mode, reads.c knows whom a change
- * concerns. A client with BCAST, or one whose scripts may read any key, listens to a feed instead.
+ * Manages a worker's tracking clients, and writes their invalidations. In the default mode, record_reads.c knows whom a
+ * change concerns. A client with BCAST, or one whose scripts may read any key, listens to a feed instead.
  */
 #include <string.h>
 

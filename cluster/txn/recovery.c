@@ -1,0 +1,81 @@
+/*
+ * Decides what becomes of a transaction whose coordinator has died. If its home shard has a record whose heartbeat has
+ * stopped, the recovery finishes it. If there is no record, it has not committed, and the recovery releases its locks.
+ */
+#include <string.h>
+
+#include "cluster/slot.h"
+#include "cluster/txn/coordinator_internal.h"
+
+void kw_txn_continue_from_record(struct kw_txn *txn, const struct kw_txn_time *time) {
+    txn->attempt.committed = txn->attempt.can_lock = true;
+    txn->progress_us = time->now_us;
+    kw_txn_rewind_hops(&txn->hops);
+    kw_slot_set_add(&txn->attempt.locked, txn->home_slot);
+    if (txn->attempt.has_token)
+        kw_slot_set_add(&txn->attempt.locked, kw_slot_of_key(KW_TXN_TOKEN, strlen(KW_TXN_TOKEN)));
+    for (size_t i = 0; i < txn->program.key_count && txn->recovering; i++) {
+        kw_slot_set_add(&txn->attempt.locked, txn->program.keys[i]->slot);
+    }
+    kw_txn_enter(txn, txn->program.needs_hops ? KW_PHASE_HOPPING : KW_PHASE_APPLYING, 0);
+}
+
+void kw_txn_end_recovery_check(struct kw_txn *txn, const struct kw_txn_time *time, bool first_check) {
+    if (txn->status == KW_STATUS_ABORTED || txn->status == KW_STATUS_GONE) {
+        kw_txn_enter(txn, KW_PHASE_PURGING, 0);
+    } else if (txn->status != KW_STATUS_COMMITTED) {
+        if (txn->status == KW_STATUS_ERROR) txn->summary.fault = txn->detail.data + 1;
+        kw_txn_enter(txn, KW_PHASE_FINISHED, 0); /* the sweeper tries again */
+    } else if (txn->takes_over) {
+        txn->summary.recovered = true;
+        kw_txn_continue_from_record(txn, time);
+    } else {
+        txn->takes_over = !first_check;
+        txn->retries++;
+        kw_txn_enter(txn, KW_PHASE_RESOLVING, first_check ? time->now_us + KW_TXN_HEARTBEAT_TIMEOUT_US : 0);
+    }
+}
+
+static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_program *program,
+                                    const struct kw_txn_options *options, const struct kw_txn_time *time,
+                                    long long *deadline_ms) {
+    struct kw_txn_id_fields fields = {0};
+    if (!kw_txn_is_id(id)) return NULL;
+    struct kw_txn *txn = kw_txn_create(program, options, time);
+    memcpy(txn->id, id->data, id->len);
+    (void)kw_txn_parse_id(txn->id, &fields);
+    txn->home_slot = fields.home_slot;
+    txn->attempt.has_token = fields.has_token;
+    txn->attempt.token_len = fields.excludes_all ? 0 : SIZE_MAX;
+    txn->since_ms = fields.start_ms;
+    *deadline_ms = fields.deadline_ms;
+    return txn;
+}
+
+struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *program,
+                             const struct kw_txn_options *options, const struct kw_txn_time *time) {
+    long long deadline_ms;
+    struct kw_txn *txn = create_for_id(id, program, options, time, &deadline_ms);
+    if (!txn) return NULL;
+    txn->summary.attempts = 1;
+    txn->since_ms = time->wall_ms;
+    txn->crash.alone_until_us = time->now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
+    kw_txn_continue_from_record(txn, time);
+    return txn;
+}
+
+struct kw_txn *kw_txn_recover(const struct kw_arg *id, unsigned slot, const struct kw_txn_options *options,
+                              const struct kw_txn_time *time) {
+    long long deadline_ms;
+    struct kw_txn *txn = create_for_id(id, &(struct kw_txn_program){.resp = 2}, options, time, &deadline_ms);
+    if (!txn) return NULL;
+    /* A deadline far in the future comes from a skewed clock. An early recovery is safe. */
+    if (deadline_ms >= time->wall_ms && deadline_ms <= time->wall_ms + KW_TXN_MAX_DEADLINE_MS) {
+        kw_txn_free(txn);
+        return NULL;
+    }
+    txn->recovering = txn->replied = txn->crash.is_possible = true;
+    txn->seen_slot = (uint16_t)slot;
+    kw_txn_enter(txn, KW_PHASE_RESOLVING, 0);
+    return txn;
+}
