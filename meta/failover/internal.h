@@ -111,7 +111,7 @@ enum { KW_FAILOVER_TICK_MS = 250 };
 /* Asks the planner for the next step and starts it, unless one is running. */
 void kw_failover_evaluate(struct kw_failover *failover);
 
-/* ---- declare_primary_down.c */
+/* ---- tally_health_votes.c */
 
 /* Updates each node's health from the majority vote. */
 void kw_failover_update_health(struct kw_failover *failover, uint64_t now);

@@ -3,7 +3,7 @@
  * clock. Entries are committed in a single order. A partitioned leader learns late that it was deposed, and its pending
  * entries may or may not have been committed.
  *
- * The failure detector is copied from cluster/nodes/failure_detector.c.
+ * The failure detector is copied from cluster/nodes/detect_dead_or_busy.c.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
