@@ -1,5 +1,5 @@
-/* Private state shared by subscribe_and_deliver.c (clients), topic_placement.c, channel_routing.c and owner_change.c
- * (placement), and node_subscriptions.c (connections). */
+/* Private state shared by subscribe_and_deliver.c (clients), resubscribe_on_nodes.c, channel_routing.c and
+ * message_order_on_slot_move.c (placement), and node_connections.c (connections). */
 #pragma once
 
 #include <sys/queue.h>
@@ -110,7 +110,7 @@ struct kw_stream_position {
     uint64_t markers;           /* kw_pubsub.markers at that point */
 };
 
-/* The switch of a lane to a new home; see owner_change.c. Each array has the old feed first. */
+/* The switch of a lane to a new home; see message_order_on_slot_move.c. Each array has the old feed first. */
 struct kw_home_move {
     struct kw_feed *to; /* borrowed; NULL if there is no move */
     uint64_t marker;    /* the ID of the last one, or 0; the ID of its echo is one less */
@@ -143,7 +143,7 @@ struct kw_pubsub {
     bool needs_placement;                   /* some topic is not subscribed where it should be */
 };
 
-/* ---- topic_placement.c */
+/* ---- resubscribe_on_nodes.c */
 struct kw_topic *kw_topic_find(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const void *name, size_t len);
 struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const char *name, size_t len);
 /* Call after the last member has left. */
@@ -165,7 +165,7 @@ void kw_topic_confirmed(struct kw_topic *topic, const struct kw_feed *feed, uint
 void kw_topic_source_ended(struct kw_topic *topic, const struct kw_feed *feed);
 void kw_topic_source_lost(struct kw_topic *topic, const struct kw_feed *feed);
 
-/* ---- node_subscriptions.c */
+/* ---- node_connections.c */
 /* The names of the commands and pushes for each kind of topic. */
 extern const struct kw_topic_verbs { const char *subscribe, *unsubscribe, *message; } kw_topic_verbs[KW_TOPIC_KINDS];
 /* Returns the node's feed, and creates it if necessary. Returns NULL if the node is unreachable. */
@@ -207,7 +207,7 @@ bool kw_lane_is_carrier(struct kw_arg name);
  */
 bool kw_lane_deliver(struct kw_topic *carrier, struct kw_arg head, size_t payload_at, const struct kw_outq *frame);
 
-/* ---- owner_change.c */
+/* ---- message_order_on_slot_move.c */
 /* A move's marker is this prefix and its ID, on KW_EVENTS_CHANNEL. */
 #define KW_MOVE_MARKER "move "
 /* Starts or continues the moves that are due, and drops expired barriers. Call it on each tick and topology. */

@@ -145,7 +145,7 @@ static struct kw_feed *active_feed(const struct kw_topic *topic, const struct kw
     return NULL;
 }
 
-/* The channels and patterns of a lane all use one feed, which only owner_change.c replaces. */
+/* The channels and patterns of a lane all use one feed, which only message_order_on_slot_move.c replaces. */
 static void place_in_lane(struct kw_topic *topic, unsigned index) {
     struct kw_lane *lane = &topic->pubsub->lanes[index];
     struct kw_node *owner = kw_lane_owner(topic->pubsub->worker, index);
