@@ -15,7 +15,7 @@
 
 enum {
     MAX_FAILED_READS = 3,    /* before a read takes locks, if it can */
-    MAX_WATCHED_KEYS = 1000, /* likewise, because WATCH takes quadratic time on Redis */
+    MAX_WATCHED_KEYS = 1000, /* likewise, because WATCH needs a connection for every hundred keys */
     CONFLICTS_BEFORE_RESERVING = 2,
     MAX_RELEASE_RETRIES = 8, /* the sweeper releases the rest */
     MAX_WAIT_CHAIN = 32,

@@ -43,6 +43,10 @@ void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_co
 static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
     KW_ASSERT(!transfer->reply);
+    if (transfer->pings > 0 && --transfer->pings > 0) {
+        kw_free(text);
+        return;
+    }
     transfer->reply = text;
     transfer->reply_len = len;
     transfer->was_refused = !text && transfer->link && transfer->link->state == KW_LINK_FAILED;
@@ -214,11 +218,12 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
     }
     if (call->watch) watch_keys(run, call);
     struct kw_node *node = kw_worker_owner(run->scheduler->worker, call->slot);
-    struct kw_link *watching =
-        call->watch_count && is_tracked(transfer) ? kw_watch_set_link(run->read_watches, node) : NULL;
-    /* The step uses another link, so it must wait until the WATCH has taken effect. */
-    if (watching && kw_link_call_command(watching, &transfer->node_call, "PING") == 0) return;
-    send_or_finish(transfer);
+    if (call->watch_count) {
+        /* The step must wait until WATCH has taken effect on the links other than its own. */
+        const struct kw_link *own = is_tracked(transfer) ? NULL : kw_watch_set_link(run->read_watches, node);
+        transfer->pings = kw_watch_set_ping(run->read_watches, node, own, &transfer->node_call);
+    }
+    if (!transfer->pings) send_or_finish(transfer);
 }
 
 static void collect(struct kw_txn_transfer *transfer) {

@@ -90,6 +90,7 @@ struct kw_txn_transfer {
     bool was_refused;           /* that link never connected, or the node had no room for it: the step has not run */
     bool met_outage;            /* the node serves no keys, and has rejected the step */
     enum { KW_TRANSFER_WATCHING, KW_TRANSFER_SENT, KW_TRANSFER_REPLICATING, KW_TRANSFER_VALIDATING } state;
+    unsigned pings;    /* the replies that it still needs while it is watching */
     bool unchanged;    /* the outcome of a validation */
     bool loads_script; /* this is a retry after NOSCRIPT */
 };

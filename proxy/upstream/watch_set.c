@@ -10,6 +10,9 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
+/* Redis compares each key of a WATCH with all that the client is watching, so a large read uses several links. */
+enum { KEYS_PER_LINK = 100 };
+
 struct member {
     struct member *next;
     struct kw_watch_set *set;
@@ -122,7 +125,8 @@ void kw_watch_set_add(struct kw_watch_set *set, const struct kw_arg *key, const 
     unsigned slot = kw_slot_of_key(key->data, key->len);
     struct kw_node *node = kw_worker_owner(set->worker, slot);
     struct member *member = find_member(set, node);
-    struct kw_link *link = !member && node && !node->failed ? kw_link_get_private(node, set->resp) : NULL;
+    bool has_room = member && (!companion || member->slots.len < KEYS_PER_LINK * sizeof(slot));
+    struct kw_link *link = !has_room && node && !node->failed ? kw_link_get_private(node, set->resp) : NULL;
     if (link) member = add_member(set, link);
     if (!member) {
         set->changed = true;
@@ -139,6 +143,18 @@ void kw_watch_set_add(struct kw_watch_set *set, const struct kw_arg *key, const 
 struct kw_link *kw_watch_set_link(const struct kw_watch_set *set, const struct kw_node *node) {
     const struct member *member = find_member(set, node);
     return member ? member->link : NULL;
+}
+
+unsigned kw_watch_set_ping(struct kw_watch_set *set, const struct kw_node *node, const struct kw_link *except,
+                           struct kw_internal_call *call) {
+    unsigned count = 0;
+    for (struct member *member = set->members; member; member = member->next) {
+        if (!member->link || member->link->node != node || member->link == except) continue;
+        bool sent = kw_link_call_command(member->link, call, "PING") == 0;
+        count += sent;
+        set->changed |= !sent;
+    }
+    return count;
 }
 
 void kw_watch_set_wait(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx) {

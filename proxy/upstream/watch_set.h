@@ -1,5 +1,5 @@
 /*
- * WATCH for keys on several nodes. The set has one private link to each node, on which that node tracks changes. It
+ * WATCH for keys on several nodes. The set has private links to each node, on which that node tracks changes. It
  * counts as changed if a link is lost, a node rejects a WATCH, or a watched slot moves. Worker thread only.
  */
 #pragma once
@@ -7,6 +7,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 
+struct kw_internal_call;
 struct kw_link;
 struct kw_node;
 struct kw_watch_set;
@@ -21,14 +22,21 @@ struct kw_watch_set *kw_watch_set_new(struct kw_worker *worker, int resp);
 /* Returns the links to their pools. A pending callback is still called. `set` may be NULL. */
 void kw_watch_set_free(struct kw_watch_set *set);
 
-/* Sends WATCH for the key, and for `companion` in the same slot unless that is NULL. */
+/*
+ * Sends WATCH for the key, and for `companion` in the same slot unless that is NULL. Only keys with companions are
+ * spread over several links to one node.
+ */
 void kw_watch_set_add(struct kw_watch_set *set, const struct kw_arg *key, const struct kw_arg *companion);
 
 /* Takes over a private link that is already watching keys in `slot`. */
 void kw_watch_set_adopt(struct kw_watch_set *set, struct kw_link *link, unsigned slot);
 
-/* Returns the set's link to the node, or NULL. A command on it runs after the WATCH commands. */
+/* Returns the set's newest link to the node, or NULL. A command on it runs after that link's WATCH commands. */
 struct kw_link *kw_watch_set_link(const struct kw_watch_set *set, const struct kw_node *node);
+
+/* Sends PING on the set's links to the node, apart from `except`. Returns the number of replies that `call` gets. */
+unsigned kw_watch_set_ping(struct kw_watch_set *set, const struct kw_node *node, const struct kw_link *except,
+                           struct kw_internal_call *call);
 
 /* Calls `fn` when all WATCH commands have returned. Only one callback can be pending. */
 void kw_watch_set_wait(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx);
