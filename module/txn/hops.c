@@ -15,10 +15,7 @@
 #include "module/txn/steps_internal.h"
 
 enum { EXPIRY_HORIZON_MS = 60000, FORWARDED_DEADLINE_MS = 500, MAX_PREFIX_BYTES = 256, LARGE_JOURNAL_BYTES = 65536 };
-enum {
-    MAX_INDEXED_KEYS = 10000, /* further keys get a kw_brief_key */
-    LOCK_BYTES = 256,         /* what it takes to lock a key and to replicate that, apart from its name */
-};
+enum { LOCK_BYTES = 256 }; /* what it takes to lock a key and to replicate that, apart from its name */
 
 /* ---- Keys */
 
@@ -66,7 +63,7 @@ bool kw_hop_is_at_last_command(const kw_hop *h) {
 
 bool kw_hop_use(kw_hop *h, kw_text name, bool writes) {
     kw_step *s = h->step;
-    bool has_room = h->keys.count < MAX_INDEXED_KEYS && !h->journal.is_full;
+    bool has_room = h->keys.count < KW_MAX_INDEXED_KEYS && !h->journal.is_full;
     if (has_room || h->is_watched || kw_table_get(&h->keys, name)) return kw_hop_acquire(h, kw_hop_key(h, name));
     if (!kw_step_is_local(s, kw_text_slot(name)) || s->server->is_blocked(name, true)) return false;
     if (kw_lock_find(s, name).owner.length) return kw_hop_acquire(h, kw_hop_key(h, name));

@@ -5,6 +5,9 @@
  * last iteration has made. A later hop on any shard uses such a reply, unless the script has written to the key since.
  * A prefetched read also determines the reply of some writes, which are then deferred until a hop reaches their shard.
  * A wrong guess costs only time.
+ *
+ * It also locks keys in vain, so a script's first hops guess only if a loop is evident: the script has made the same
+ * call for consecutive elements of a list, and many elements remain.
  */
 #include <ctype.h>
 #include <string.h>
@@ -13,7 +16,13 @@
 
 enum {
     MAX_ITERATION_CALLS = 32,
+    LOOP_HOPS = 12,     /* after this many, any guess is worth trying */
+    MIN_REMAINING = 16, /* elements, for a guess before that */
+    /* The earlier iterations that make a loop evident. Neighbors in KEYS often get the same call without a loop. */
+    REPLY_EVIDENCE = 1,
+    ARGUMENT_EVIDENCE = 3,
     LOOKAHEAD = 8, /* iterations for each call so far, because the loop may end early */
+    MIN_LOOKAHEAD = 128,
     MAX_LOOKAHEAD = 10000,
     MAX_PREFETCHED_BYTES = 4000000, /* per hop */
     MAX_DIGITS = 14,
@@ -21,17 +30,23 @@ enum {
 
 typedef struct {
     kw_text key;
-    kw_text read; /* the journal's ID of the read that determines the reply, or empty */
+    kw_buffer read;   /* the journal's ID of the read that determines the reply, or empty */
+    uint32_t command; /* a hash of its name */
     bool writes;
 } recent_call;
 
 struct kw_loop {
     recent_call calls[2 * MAX_ITERATION_CALLS]; /* a ring, by position */
     size_t prefetched_bytes;
+    bool needs_evidence;
 };
 
-struct kw_loop *kw_loop_new(kw_arena *arena) {
-    return memset(kw_arena_alloc(arena, sizeof(struct kw_loop)), 0, sizeof(struct kw_loop));
+/* Once a hop has a loop, so have all later ones, which may depend on what it has prefetched. */
+struct kw_loop *kw_loop_new(kw_hop *h, size_t hops) {
+    if (hops < (h->kinds.bytes[h->finished] == 's' ? 1 : LOOP_HOPS)) return NULL;
+    struct kw_loop *loop = memset(kw_arena_alloc(&h->step->arena, sizeof *loop), 0, sizeof *loop);
+    loop->needs_evidence = hops < LOOP_HOPS;
+    return loop;
 }
 
 static recent_call *call_at(const kw_hop *h, size_t position) {
@@ -93,8 +108,8 @@ static kw_text predict(kw_arena *arena, const predictable_write *write, kw_list 
 /* ---- Calls */
 
 /* A read's ID is the protocol version and the frame. */
-static kw_text read_id(const kw_hop *h, kw_arena *arena, kw_list read) {
-    kw_buffer id = {.arena = arena};
+static kw_text read_id(const kw_hop *h, kw_list read) {
+    kw_buffer id = {.arena = &h->step->scratch};
     kw_buffer_append(&id, h->resp == 3 ? "3" : "2", 1);
     kw_buffer_strings(&id, read);
     return kw_buffer_contents(&id);
@@ -107,14 +122,12 @@ static kw_text read_for(kw_hop *h, const kw_call *call, const predictable_write 
         !kw_text_equals(argv.items[1], call->keys.items[0]))
         return TEXT("");
     if (!call->writes)
-        return strcasestr(kw_arena_copy(&h->step->scratch, call->name).bytes, "rand")
-                   ? TEXT("")
-                   : read_id(h, &h->step->arena, argv);
+        return strcasestr(kw_arena_copy(&h->step->scratch, call->name).bytes, "rand") ? TEXT("") : read_id(h, argv);
     for (size_t i = 0; i < sizeof predictable_writes / sizeof *predictable_writes; i++) {
         *write = &predictable_writes[i];
         if ((*write)->argc != argv.count || !kw_text_is(call->name, (*write)->name)) continue;
         const kw_text read[] = {{(*write)->read, strlen((*write)->read)}, argv.items[1], argv.items[(*write)->member]};
-        return read_id(h, &h->step->arena, (kw_list){read, (*write)->member ? 3 : 2});
+        return read_id(h, (kw_list){read, (*write)->member ? 3 : 2});
     }
     return TEXT("");
 }
@@ -125,13 +138,24 @@ static const kw_entry *find_prefetched(const kw_hop *h, kw_text id, const kw_key
     return entry && entry->tag > key->last_write && entry->tag > h->journal.last_flush ? entry : NULL;
 }
 
+static void remember_call(kw_hop *h, const kw_call *call, const kw_key *key, kw_text id) {
+    recent_call *recent = call_at(h, h->journal.position);
+    kw_buffer read = {&h->step->arena, recent->read.bytes, 0, recent->read.capacity};
+    kw_buffer_text(&read, id);
+    *recent = (recent_call){key ? key->name : TEXT(""), read, kw_text_hash(call->name), call->writes};
+}
+
 bool kw_loop_intercept(kw_hop *h, const kw_call *call, kw_text *reply) {
     kw_journal *journal = &h->journal;
     const predictable_write *write = NULL;
+    if (journal->loop->needs_evidence && !journal->has_prefetched && h->keys.count >= KW_MAX_INDEXED_KEYS) {
+        journal->loop = NULL; /* it would take memory for each key, and the script rarely leaves its shard */
+        return false;
+    }
     kw_key *key = call->keys.count ? kw_hop_key(h, call->keys.items[0]) : NULL;
     kw_text id = read_for(h, call, &write);
     const kw_entry *prefetched = !key || kw_journal_at(journal, journal->position) ? NULL : find_prefetched(h, id, key);
-    *call_at(h, journal->position) = (recent_call){key ? key->name : TEXT(""), id, call->writes};
+    remember_call(h, call, key, id);
     for (size_t i = 0; call->writes && i < call->keys.count; i++)
         kw_hop_key(h, call->keys.items[i])->last_write = journal->position;
     if (!prefetched) return false;
@@ -167,7 +191,8 @@ typedef struct {
 } guess;
 
 static size_t lookahead(const kw_hop *h) {
-    return h->journal.position < MAX_LOOKAHEAD / LOOKAHEAD ? LOOKAHEAD * h->journal.position : MAX_LOOKAHEAD;
+    size_t count = LOOKAHEAD * h->journal.position;
+    return count < MIN_LOOKAHEAD ? MIN_LOOKAHEAD : count < MAX_LOOKAHEAD ? count : MAX_LOOKAHEAD;
 }
 
 static bool matches(kw_text key, key_pattern pattern, kw_text element) {
@@ -230,15 +255,38 @@ static guess match_counter(const kw_hop *h, kw_text key) {
     return found;
 }
 
+/* Returns true if a recent call has the current one's command, for the key of this element. */
+static bool has_visited(const kw_hop *h, const guess *loop, size_t index) {
+    if (index >= loop->list.count || !loop->list.items[index].bytes) return false;
+    for (size_t at = oldest_position(h); at < h->journal.position; at++) {
+        const recent_call *call = call_at(h, at);
+        if (call->command == call_at(h, h->journal.position)->command &&
+            matches(call->key, loop->pattern, loop->list.items[index]))
+            return true;
+    }
+    return false;
+}
+
+/* Returns the guess, or none if it still needs evidence and has less than this many earlier iterations. */
+static guess require_evidence(const kw_hop *h, guess loop, size_t iterations) {
+    if (!loop.stride || !h->journal.loop->needs_evidence) return loop;
+    bool is_evident = loop.index + MIN_REMAINING * (size_t)loop.stride < loop.list.count;
+    for (size_t i = 1; i <= iterations && is_evident; i++)
+        is_evident = has_visited(h, &loop, loop.index - i * (size_t)loop.stride);
+    return is_evident ? loop : (guess){0};
+}
+
 /* A loop walks an earlier reply, the script's keys or arguments, or a range of numbers. */
 static guess find_loop(const kw_hop *h, kw_text key) {
     guess found = {0};
     for (size_t at = h->journal.position - 1; at > 0 && !found.stride; at--) {
         const kw_entry *entry = kw_journal_at(&h->journal, at);
-        if (entry && entry->reply.bytes[0] == '*') found = match_reply(h, entry->reply, key);
+        if (entry && entry->reply.bytes[0] == '*')
+            found = require_evidence(h, match_reply(h, entry->reply, key), REPLY_EVIDENCE);
     }
-    if (!found.stride) found = match_reply(h, h->frames.items[0], key);
-    return found.stride ? found : match_counter(h, key);
+    if (!found.stride) found = require_evidence(h, match_reply(h, h->frames.items[0], key), ARGUMENT_EVIDENCE);
+    /* Nothing shows how far a counter goes. */
+    return found.stride || h->journal.loop->needs_evidence ? found : match_counter(h, key);
 }
 
 /* Finds the loop's previous element in a key. Returns false if the key does not contain it. */
@@ -281,7 +329,7 @@ static void prefetch_read(kw_hop *h, kw_text id, key_pattern pattern, const gues
         for (size_t i = 0; i < model.count; i++)
             argv[i] = i == 1 ? name : i > 1 && kw_text_equals(model.items[i], previous) ? element : model.items[i];
         kw_list read = {argv, model.count};
-        id = read_id(h, arena, read);
+        id = read_id(h, read);
         if (is_first && find_prefetched(h, id, key)) return; /* an earlier hop has been here */
         is_first = false;
         kw_text reply = h->step->server->call(arena, read, KW_CALL_CLIENT | (h->resp == 3 ? KW_CALL_RESP3 : 0));
@@ -305,6 +353,6 @@ void kw_loop_prefetch(kw_hop *h, kw_text key) {
     }
     for (size_t at = oldest_position(h); at < position; at++) {
         if (split_key(&h->step->scratch, call_at(h, at)->key, &loop, &pattern))
-            prefetch_read(h, call_at(h, at)->read, pattern, &loop);
+            prefetch_read(h, kw_buffer_contents(&call_at(h, at)->read), pattern, &loop);
     }
 }

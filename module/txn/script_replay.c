@@ -18,7 +18,6 @@ enum {
      */
     MAX_BYTES = 128 << 20,
     MAX_LOCAL_BYTES = 32 << 20, /* if it is expected to stay on this node */
-    LOOP_HOPS = 12,             /* after this many, a command is treated as a loop */
 };
 
 #define TOO_LARGE                                                                                                      \
@@ -51,6 +50,7 @@ static bool load_segment(kw_hop *h, kw_text segment) {
             !kw_text_read_reply(&rest, &reply))
             return false;
         kw_entry *entry = kw_table_put(&h->journal.past, &h->step->arena, id, sizeof *entry);
+        h->journal.has_prefetched |= id.length != sizeof(uint32_t);
         entry->tag = tag;
         entry->reply = reply;
     }
@@ -62,7 +62,7 @@ bool kw_journal_open(kw_hop *h) {
     h->journal = (kw_journal){.log.arena = &h->step->arena};
     h->segments.count = 0; /* only the first command has run before */
     h->is_read_only = false;
-    if (segments.count >= LOOP_HOPS) h->journal.loop = kw_loop_new(&h->step->arena);
+    h->journal.loop = kw_loop_new(h, segments.count);
     for (size_t i = 0; i < segments.count; i++)
         if (!load_segment(h, segments.items[i])) return false;
     return true;

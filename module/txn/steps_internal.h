@@ -62,6 +62,7 @@
 #define KW_STEP_FLAG_FIELD(name) bool name;
 
 enum { KW_PROBED_SLOTS = 64, KW_SHA1_LENGTH = 40 };
+enum { KW_MAX_INDEXED_KEYS = 10000 }; /* in a hop; further keys get a kw_brief_key */
 enum { KW_RESULT_WROTE = 1, KW_RESULT_HOLDS_WANTED_KEY = 2, KW_RESULT_DEFERS = 4 }; /* the flags of a hop's result */
 
 typedef struct kw_hop kw_hop;
@@ -92,6 +93,7 @@ struct kw_step {
     kw_buffer reply;             /* a status and its fields, as a sequence of replies */
     kw_text error;               /* replaces the reply. Once it is set, the step changes nothing more. */
     int probed[KW_PROBED_SLOTS]; /* a cache: one more than a slot, negated if it is not local */
+    bool is_serving;             /* the node has accepted a key in this step */
     bool keeps_alive;            /* the keys that it releases must not expire before it ends */
     kw_hop *hop;                 /* NULL for other steps */
 };
@@ -212,7 +214,8 @@ typedef struct {
     bool is_full;         /* it has stopped recording, so the command cannot be resumed */
     uint32_t fingerprint; /* of the current call */
     kw_key *deferred;     /* the first key with a write that a later hop must run */
-    struct kw_loop *loop; /* NULL until the command has taken many hops */
+    struct kw_loop *loop; /* NULL unless this hop looks for a loop */
+    bool has_prefetched;  /* an earlier hop has */
     bool is_scattering;   /* a call that must wait does not stop the later ones */
     bool is_emulating;    /* the calls are not the script's own */
     bool denies_oom;      /* the script's current call does */
@@ -308,7 +311,8 @@ void kw_journal_fail(kw_hop *h, kw_text error);
 
 /* ---- loop_prefetch.c */
 
-struct kw_loop *kw_loop_new(kw_arena *arena);
+/* Returns NULL if the current command, which has taken this many hops, is not worth watching for a loop. */
+struct kw_loop *kw_loop_new(kw_hop *h, size_t hops);
 /* Returns true, and sets `*reply`, if a prefetched read determines the reply to the current call. */
 bool kw_loop_intercept(kw_hop *h, const kw_call *call, kw_text *reply);
 /* Prefetches for the loop that has just been suspended at this key, if any. */

@@ -5,7 +5,7 @@ import random
 import pytest
 
 import harness
-from cross_slot_comparison import WARM_UP_CALLS, ComparisonTest
+from cross_slot_comparison import WARM_UP_CALLS, ComparisonTest, multi, to_argv
 
 KEYS = 300
 MAX_HOPS = 60  # one per switch would be about 200
@@ -77,6 +77,27 @@ class Loops(ComparisonTest):
                 with self.subTest(source=name, calls=calls):
                     self.fill(ids)
                     self.assertLess(self.run_and_compare(loop(source, calls), ids), MAX_HOPS)
+
+    def test_an_evident_loop_is_prefetched_at_once(self):
+        ids = list(range(100))
+        for name, max_hops in (("forward", 7), ("backward", 7), ("scores", 7), ("arguments", 9)):
+            with self.subTest(source=name):
+                script = loop(SOURCES[name], BATCHED[1])
+                for _ in range(2):  # the first call shows the proxy that the script needs a token
+                    self.fill(ids)
+                    hops = self.run_and_compare(script, ids)
+                self.assertLessEqual(hops, max_hops)
+
+    def test_a_short_script_prefetches_nothing(self):
+        def guesses():
+            return sum(node.calls("exists") for node in self.cluster.nodes)
+
+        before = guesses()
+        self.fill(list(range(10)))
+        self.c.ok("EVAL", loop(SOURCES["forward"], BATCHED[1]), 1, "ids")
+        self.c.ok("EVAL", "for i = 1, 5 do redis.call('DEL', 'key:' .. i) end", 1, "ids")
+        self.c.ok("EVAL", "redis.call('INCR', KEYS[1]) for i = 2, 4 do redis.call('DEL', KEYS[i]) end", 4, "a", "b", "c", "d", *range(30))
+        self.assertEqual(guesses(), before)
 
     def test_each_predictable_write_takes_few_hops(self):
         ids = list(range(KEYS))
@@ -162,3 +183,18 @@ class Loops(ComparisonTest):
         before = self.hops()
         self.assertEqual(self.c("EVAL_RO", loop(SOURCES["arguments"], BATCHED[0]), 1, "ids", *ids), [b"%d" % id_ for id_ in ids])
         self.assertLess(self.hops() - before, MAX_HOPS)
+
+    def test_a_large_read_spreads_its_watches(self):
+        """WATCH takes quadratic time on one connection. Each connection validates with its own EXEC."""
+        keys = ["string:%d" % id_ for id_ in range(900)]
+        self.c.ok("MSET", *[word for key in keys for word in (key, 0)])
+        read = [to_argv(step) for step in multi(*[("GET", key) for key in keys])]
+        before = sum(node.calls("exec") for node in self.cluster.nodes)
+        self.assertEqual(self.c.pipeline(read)[-1], [b"0"] * len(keys))
+        self.assertGreaterEqual(sum(node.calls("exec") for node in self.cluster.nodes) - before, len(keys) // 100)
+        writer, rng = self.client(), random.Random(harness.SEED)
+        for _ in range(10):
+            transfers = [multi(("DECR", source), ("INCR", target)) for source, target in (rng.sample(keys, 2) for _ in range(5))]
+            writer.send(b"".join(harness.encode(*to_argv(step)) for steps in transfers for step in steps))
+            self.assertEqual(sum(map(int, self.c.pipeline(read)[-1])), 0)
+            self.assertNoErrors(writer.read_n(4 * len(transfers)))
