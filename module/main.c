@@ -23,6 +23,7 @@
 #include "module/server/clients.h"
 #include "module/server/info.h"
 #include "module/server/script_access.h"
+#include "module/server/stable_slots.h"
 #include "module/startup_settings_check.h"
 #include "module/subscriber_counts.h"
 #include "module/txn/key_locks.h"
@@ -65,11 +66,13 @@ static void on_timer(void) {
     if (kw_lease_file_is_diverged()) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
     kw_aof_invalidate();
     recheck_keys(false);
+    kw_stable_slots_tick();
 }
 
 /* The node has another role, or other data. */
 static void start_term(void) {
     kw_steps_on_new_term();
+    kw_stable_slots_forget();
     kw_families_reset_search();
     kw_families_are_stale = true;
     kw_identity_invalidate();

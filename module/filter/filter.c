@@ -31,6 +31,7 @@
 #include "module/server/clients.h"
 #include "module/server/info.h"
 #include "module/server/replication.h"
+#include "module/server/stable_slots.h"
 #include "module/subscriber_counts.h"
 #include "module/txn/key_locks.h"
 #include "module/txn/rejection_numbers.h"
@@ -263,6 +264,13 @@ static verdict check_import_ticket(request *r) {
     return r->kind == SELECT && kw_imports_filter_select(r->command) ? REWRITE : PASS;
 }
 
+/* This cannot wait for the login, but it only makes steps slower. */
+static verdict watch_slots(request *r) {
+    if (r->kind == CLUSTER && rm.CommandFilterArgsCount(r->command) > 1)
+        kw_stable_slots_on_command(kw_argument(r->command, 1));
+    return PASS;
+}
+
 static verdict guard_handover(request *r) {
     return (r->kind == CLUSTER || r->kind == WHOLE_SLOT) && kw_handover_filter(r->command) ? REWRITE : PASS;
 }
@@ -377,6 +385,7 @@ static KW_INLINE verdict run_later_stages(request *r) {
     RUN(r, hide_unleased_data);
     RUN(r, check_import_ticket);
     RUN(r, guard_replication);
+    RUN(r, watch_slots);
     RUN(r, guard_handover);
     RUN(r, accept_plain_script);
     RUN(r, read_arguments);

@@ -6,6 +6,7 @@
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/event_markers.h"
+#include "module/server/stable_slots.h"
 
 static bool is_valkey;
 static kw_job_fn *report_job;
@@ -32,6 +33,7 @@ static void on_redis_migration(rm_context *context, rm_event event, uint64_t pha
     kw_slot_set slots = {0};
     for (int32_t i = 0; i < info->slots->count; i++)
         kw_slots_add(&slots, info->slots->ranges[i].first, info->slots->ranges[i].last);
+    kw_stable_slots_on_job(&slots, events[phase] == KW_JOB_EXPORTING);
     report_job(events[phase], info->task_id, info->slots->ranges[0].first, &slots);
     if (phase != RM_IMPORT_STARTED && phase != RM_REDIS_IMPORT_COMPLETED) return;
     for (int32_t i = 0; i < info->slots->count; i++)
@@ -46,6 +48,7 @@ static void on_valkey_migration(rm_context *context, rm_event event, uint64_t ph
     if (phase >= sizeof events / sizeof *events || info->range_count == 0) return;
     kw_slot_set slots = {0};
     for (uint32_t i = 0; i < info->range_count; i++) kw_slots_add(&slots, info->ranges[i].first, info->ranges[i].last);
+    kw_stable_slots_on_job(&slots, events[phase] == KW_JOB_EXPORTING);
     report_job(events[phase], info->job_name, info->ranges[0].first, &slots);
     /* Only a running primary receives an import stream. A promoted replica does not resume the import. */
     bool started = phase == RM_IMPORT_STARTED && !(rm.GetContextFlags(context) & (RM_IS_REPLICA | RM_IS_LOADING));

@@ -6,8 +6,17 @@
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 
-/* Frees the reply. Returns true if a client in it has one of these flags, or if CLIENT has failed. */
-static bool may_have_flag(rm_reply *reply, const char *wanted) {
+/* Returns true if the rest of a client's line names this command, or none. */
+static bool may_be_in_command(const char *line, const char *command) {
+    const char *field = strstr(line, " cmd=");
+    return !field || strncmp(field + strlen(" cmd="), command, strlen(command)) == 0;
+}
+
+/*
+ * Frees the reply. Returns true if a client in it has one of the `wanted` flags, or if CLIENT has failed. So does one
+ * that is blocked in `command`, or is about to resume it, unless that is NULL.
+ */
+static bool may_have_client(rm_reply *reply, const char *wanted, const char *command) {
     kw_arena arena = {0};
     kw_text clients = kw_call_copy(&arena, reply);
     bool found = clients.bytes[0] != '$';
@@ -15,6 +24,7 @@ static bool may_have_flag(rm_reply *reply, const char *wanted) {
         at += strlen(" flags=");
         size_t length = strcspn(at, " ");
         for (const char *flag = wanted; *flag; flag++) found |= memchr(at, *flag, length) != NULL;
+        found |= command && (memchr(at, 'b', length) || memchr(at, 'u', length)) && may_be_in_command(at, command);
     }
     kw_arena_clear(&arena);
     return found;
@@ -22,7 +32,12 @@ static bool may_have_flag(rm_reply *reply, const char *wanted) {
 
 /* Valkey 9 reports multi=0 for every client that has ever used MULTI, so only the flag tells. */
 bool kw_client_list_may_have_multi(void) {
-    return may_have_flag(rm.Call(kw_context, "CLIENT", "c", "LIST"), "x");
+    return may_have_client(rm.Call(kw_context, "CLIENT", "c", "LIST"), "x", NULL);
+}
+
+/* A command waits inside MULTI, or blocks its client: during a pause, or while Valkey replicates a SETSLOT. */
+bool kw_client_list_may_delay_cluster_command(void) {
+    return may_have_client(rm.Call(kw_context, "CLIENT", "c", "LIST"), "x", "cluster");
 }
 
 /*
@@ -31,7 +46,7 @@ bool kw_client_list_may_have_multi(void) {
  */
 bool kw_client_is_migration_peer(rm_command *command, bool is_valkey) {
     long long id = (long long)rm.CommandFilterGetClientId(command);
-    return may_have_flag(rm.Call(kw_context, "CLIENT", "ccl", "LIST", "ID", id), is_valkey ? "iE" : "og");
+    return may_have_client(rm.Call(kw_context, "CLIENT", "ccl", "LIST", "ID", id), is_valkey ? "iE" : "og", NULL);
 }
 
 /* Until it logs in, a client has the user `default`, and cannot be inside MULTI. A script or a primary has no user. */

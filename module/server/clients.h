@@ -5,6 +5,8 @@
 
 /* Returns false if no client is inside MULTI. The cost grows with the number of clients. */
 bool kw_client_list_may_have_multi(void);
+/* Returns false if every CLUSTER command that has passed the filter has run or failed. Has the same cost. */
+bool kw_client_list_may_delay_cluster_command(void);
 /* Returns true if the command in the filter comes from the other node of an atomic slot migration. */
 bool kw_client_is_migration_peer(rm_command *command, bool is_valkey);
 /* Returns true if the sender of the command in the filter is known to have logged in. */

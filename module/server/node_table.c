@@ -6,6 +6,7 @@
 
 #include "module/lib/resp.h"
 #include "module/server/calls.h"
+#include "module/server/stable_slots.h"
 
 static char own_id[RM_NODE_ID_LENGTH + 1], primary_id[RM_NODE_ID_LENGTH + 1];
 
@@ -73,6 +74,7 @@ bool kw_node_table_read(kw_node_table *table, uint64_t bid, const char *peer) {
 
 bool kw_node_table_change(const char *verb, const kw_slot_set *slots, const kw_slot_set *except) {
     bool ok = true;
+    kw_stable_slots_forget();
     for (long long first = 0, end; first < KW_SLOTS; first = end + 1) {
         for (end = first; end < KW_SLOTS && kw_slots_contain(slots, end) && !kw_slots_contain(except, end);) end++;
         if (end > first)

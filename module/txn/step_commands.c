@@ -19,6 +19,7 @@
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/script_access.h"
+#include "module/server/stable_slots.h"
 #include "module/txn/key_locks.h"
 #include "module/txn/pending_commands.h"
 #include "module/txn/rejection_numbers.h"
@@ -122,6 +123,7 @@ static kw_text call(kw_arena *arena, kw_list argv, unsigned flags) {
     char format[12] = "E", *at = format + 1;
     bool may_write = current.may_replicate && !(flags & KW_CALL_READ);
     if (may_write && flags & KW_CALL_CLIENT && !admit_call(&argv)) return KW_TEXT("*-1\r\n");
+    if (argv.count > 1 && kw_text_is(argv.items[0], "cluster")) kw_stable_slots_on_command(argv.items[1]);
     if (flags & KW_CALL_RESP3) *at++ = '3';
     if (flags & KW_CALL_CLIENT) at = mempcpy(at, "CS", 2);
     if (!may_write || !(flags & KW_CALL_LOCAL)) *at++ = may_write ? '!' : 'W';
@@ -229,6 +231,8 @@ static bool remove_key(kw_text key) {
     bool exists = opened.type != RM_TYPE_EMPTY;
     if (exists && current.may_replicate && rm.UnlinkKey(opened.key) == RM_OK) {
         rm.Replicate(current.context, "UNLINK", "s", opened.name);
+        rm.SignalModifiedKey(current.context, opened.name);
+        kw_locks_on_key_event(current.context, RM_ON_GENERIC, "del", opened.name);
         exists = false;
     }
     close_named(opened);
@@ -320,6 +324,7 @@ static kw_step_server server = {
     .set_fields = set_fields,
     .remove = remove_key,
     .has_locks = has_locks,
+    .is_stable = kw_slot_is_stable,
     .get_expiry = get_expiry,
     .set_expiry = set_expiry,
     .unblock = unblock,
@@ -394,6 +399,7 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     KW_MODULE_ASSERT(!current.context);
     current.context = context;
     current.may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic() && !kw_text_is(args[0], "kw.step_ro");
+    kw_stable_slots_expire();
     if (paused)
         set_paused(kw_step_resume(paused, (kw_list){args + 2, (size_t)argc - 2}));
     else if (kw_catalog_load())

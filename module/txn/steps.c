@@ -106,14 +106,18 @@ static kw_text call(kw_step *s, kw_list argv) {
 
 /* ---- Slots */
 
-/* The node rejects a missing key in a slot that it does not own or is migrating. Unlike EXISTS, this is not a miss. */
+/*
+ * The node rejects a missing key in a slot that it does not own or is migrating. Unlike EXISTS, this is not a miss.
+ * Each step probes at least once, which also shows that the cluster is up, and that the node is still a primary.
+ */
 bool kw_step_is_local(kw_step *s, int slot) {
     int *probed = &s->probed[slot % KW_PROBED_SLOTS];
-    if (*probed != slot + 1 && *probed != -(slot + 1)) {
-        kw_text missing = kw_slot_key(&s->scratch, slot, "tmp:0", TEXT(""));
-        kw_text reply = s->server->call(&s->scratch, LIST(TEXT("MEMORY"), TEXT("USAGE"), missing), KW_CALL_READ);
-        *probed = kw_reply_is_error(reply) ? -(slot + 1) : slot + 1;
-    }
+    if (*probed == slot + 1 || *probed == -(slot + 1)) return *probed > 0;
+    if (s->is_serving && s->server->is_stable(slot)) return true;
+    kw_text missing = kw_slot_key(&s->scratch, slot, "tmp:0", TEXT(""));
+    kw_text reply = s->server->call(&s->scratch, LIST(TEXT("MEMORY"), TEXT("USAGE"), missing), KW_CALL_READ);
+    *probed = kw_reply_is_error(reply) ? -(slot + 1) : slot + 1;
+    s->is_serving |= *probed > 0;
     return *probed > 0;
 }
 
@@ -226,9 +230,13 @@ bool kw_step_check_keys(kw_step *s) {
     return true;
 }
 
-static void release_locks(kw_step *s, int slot) {
-    kw_list locks = kw_locks_list(s, slot);
+/*
+ * `locks` is the slot's list. The state must go together with the locks, because a hop runs again if its key is still
+ * locked but its result is gone.
+ */
+static void release_listed(kw_step *s, int slot, kw_list locks) {
     kw_buffer released = {.arena = &s->scratch};
+    kw_step_require(s, s->error.length || s->server->remove(kw_slot_key(&s->scratch, slot, "txn:", s->id)));
     for (size_t i = 0; i < locks.count && !s->error.length; i += 2) {
         kw_text key = locks.items[i];
         kw_lock held = kw_lock_parse(locks.items[i + 1]);
@@ -242,13 +250,15 @@ static void release_locks(kw_step *s, int slot) {
         }
         if (is_token(&key)) s->server->reserve(token_reservation(key), s->since_ms, s->reserve_ms);
     }
-    if (released.length) kw_step_set_fields(s, kw_lock_hash(s, slot), kw_buffer_list(&released));
+    if (released.length == 0) return;
+    if (kw_buffer_list(&released).count < locks.count)
+        kw_step_set_fields(s, kw_lock_hash(s, slot), kw_buffer_list(&released));
+    else
+        kw_step_require(s, s->error.length || s->server->remove(kw_lock_hash(s, slot))); /* which is cheaper */
 }
 
-/* Both must happen together, because a hop runs again if its key is still locked but its result is gone. */
 void kw_step_release_slot(kw_step *s, int slot) {
-    kw_step_require(s, s->error.length || s->server->remove(kw_slot_key(&s->scratch, slot, "txn:", s->id)));
-    release_locks(s, slot);
+    release_listed(s, slot, kw_locks_list(s, slot));
 }
 
 /* Before the commit point: locks all of the request's keys or none. */
@@ -520,6 +530,12 @@ static void step_begin(kw_step *s) {
     run_commands(s, commands, s->flags.writes, NULL);
 }
 
+static bool holds_listed(const kw_step *s, kw_list locks, kw_text key) {
+    for (size_t i = 0; i < locks.count; i += 2)
+        if (kw_text_equals(locks.items[i], key)) return kw_text_equals(kw_lock_parse(locks.items[i + 1]).owner, s->id);
+    return false;
+}
+
 /*
  * Releases a participant's locks and runs its commands. The request has one key of each slot. The commands of a slot
  * whose locks are gone have already run.
@@ -531,16 +547,18 @@ static void step_apply(kw_step *s) {
     if (!kw_step_check_request(s, true)) return;
     for (size_t i = 0; i < s->keys.count; i++)
         if (!check_local(s, kw_text_slot(s->keys.items[i]))) return;
+    kw_list *locks = kw_arena_alloc(&s->arena, s->keys.count * sizeof *locks);
     for (size_t i = 0; i < s->keys.count; i++) {
         int slot = kw_text_slot(s->keys.items[i]);
-        if (!kw_text_equals(kw_lock_find(s, s->keys.items[i]).owner, s->id))
+        locks[i] = kw_locks_list(s, slot);
+        if (!holds_listed(s, locks[i], s->keys.items[i]))
             (void)kw_table_put(&finished, &s->arena, kw_arena_integer(&s->arena, slot), sizeof(kw_text));
         else if (slot < lowest)
             lowest = slot;
     }
     if (lowest < KW_SLOTS && !kw_step_check_attempt(s, lowest)) return;
     s->keeps_alive = true;
-    for (size_t i = 0; i < s->keys.count; i++) kw_step_release_slot(s, kw_text_slot(s->keys.items[i]));
+    for (size_t i = 0; i < s->keys.count; i++) release_listed(s, kw_text_slot(s->keys.items[i]), locks[i]);
     run_commands(s, commands, true, &finished);
 }
 

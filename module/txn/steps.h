@@ -51,6 +51,8 @@ typedef struct {
     bool (*remove)(kw_text key);
     /* Returns false if the slot certainly has no lock hash. */
     bool (*has_locks)(int slot);
+    /* See kw_slot_is_stable(). */
+    bool (*is_stable)(int slot);
 
     /* A Unix time in milliseconds, or one of the constants above. Clients do not see a change as a write. */
     long long (*get_expiry)(kw_text key);

@@ -248,6 +248,7 @@ static bool server_is_blocked(kw_text key, bool has_started) {
     return false;
 }
 
+static bool server_is_stable(int slot KW_UNUSED) { return false; }
 static bool server_unblock(kw_text key KW_UNUSED, bool as_destination KW_UNUSED) { return true; }
 static kw_text server_check_memory(kw_arena *arena KW_UNUSED, int slot KW_UNUSED) { return KW_TEXT(""); }
 static const char *server_obstacle(bool reserved KW_UNUSED) { return NULL; }
@@ -268,6 +269,7 @@ static int lua_run_in_module(lua_State *state) {
                               .set_fields = server_set_fields,
                               .remove = server_remove,
                               .has_locks = server_has_locks,
+                              .is_stable = server_is_stable,
                               .get_expiry = server_get_expiry,
                               .unblock = server_unblock,
                               .check_memory = server_check_memory,

@@ -1,0 +1,66 @@
+/* Reads the node table between commands, and only when no command that could change it is still waiting to run. */
+#include "module/server/stable_slots.h"
+
+#include "module/server/calls.h"
+#include "module/server/clients.h"
+#include "module/server/node_table.h"
+
+enum {
+    REFRESH_US = 700 * 1000,
+    MAX_AGE_US = 1000 * 1000,
+    MIN_LOOKUPS = 128, /* between two snapshots; one costs about as much as asking for that many slots */
+};
+
+static kw_slot_set stable, exporting;
+static bool is_valid;         /* `stable` is */
+static bool may_have_pending; /* a command that changes slots has passed the filter, and may not have run */
+static uint64_t refreshed_us;
+static uint64_t lookups; /* since then */
+
+bool kw_slot_is_stable(int slot) {
+    lookups++;
+    return is_valid && kw_slots_contain(&stable, slot);
+}
+
+void kw_stable_slots_expire(void) {
+    is_valid = is_valid && rm.MonotonicMicroseconds() - refreshed_us < MAX_AGE_US;
+}
+
+void kw_stable_slots_forget(void) {
+    is_valid = false;
+}
+
+void kw_stable_slots_on_command(kw_text subcommand) {
+    static const char *const reads[] = {"countkeysinslot", "getkeysinslot", "info", "keyslot", "links", "myid",
+                                        "nodes",           "shards",        "slots"};
+    for (size_t i = 0; i < sizeof reads / sizeof *reads; i++)
+        if (kw_text_is(subcommand, reads[i])) return;
+    is_valid = false;
+    may_have_pending = true;
+}
+
+void kw_stable_slots_on_job(const kw_slot_set *slots, bool is_exporting) {
+    is_valid = false;
+    for (size_t i = 0; i < sizeof slots->bits; i++)
+        exporting.bits[i] =
+            (uint8_t)(is_exporting ? exporting.bits[i] | slots->bits[i] : exporting.bits[i] & ~slots->bits[i]);
+}
+
+static bool take_snapshot(void) {
+    kw_node_table table;
+    if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER) || kw_server_is_replica()) return false;
+    may_have_pending = may_have_pending && kw_client_list_may_delay_cluster_command();
+    if (may_have_pending || !kw_node_table_read(&table, 0, NULL)) return false;
+    for (size_t i = 0; i < sizeof stable.bits; i++)
+        stable.bits[i] =
+            table.own.bits[i] & (uint8_t) ~(table.migrating.bits[i] | table.importing.bits[i] | exporting.bits[i]);
+    return true;
+}
+
+void kw_stable_slots_tick(void) {
+    uint64_t now_us = rm.MonotonicMicroseconds();
+    if (lookups < MIN_LOOKUPS || now_us - refreshed_us < REFRESH_US || kw_server_is_busy()) return;
+    is_valid = take_snapshot();
+    refreshed_us = now_us;
+    lookups = 0;
+}
