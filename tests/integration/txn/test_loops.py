@@ -57,6 +57,10 @@ class Loops(ComparisonTest):
     def hops(self):
         return sum(node.calls("evalsha") for node in self.cluster.nodes)
 
+    def missing_scripts(self):
+        """Each of these errors is a call of EVALSHA that is not a hop."""
+        return sum(int(node.info("errorstats").get("errorstat_NOSCRIPT", "count=0").partition("=")[2]) for node in self.cluster.nodes)
+
     def run_and_compare(self, script, ids):
         """Returns the number of hops."""
         before = self.hops()
@@ -83,9 +87,9 @@ class Loops(ComparisonTest):
         for name, max_hops in (("forward", 7), ("backward", 7), ("scores", 7), ("arguments", 9)):
             with self.subTest(source=name):
                 script = loop(SOURCES[name], BATCHED[1])
-                for _ in range(2):  # the first call shows the proxy that the script needs a token
-                    self.fill(ids)
-                    hops = self.run_and_compare(script, ids)
+                self.fill(ids)
+                before = self.missing_scripts()
+                hops = self.run_and_compare(script, ids) - (self.missing_scripts() - before)
                 self.assertLessEqual(hops, max_hops)
 
     def test_a_short_script_prefetches_nothing(self):
