@@ -84,13 +84,14 @@ class Loops(ComparisonTest):
 
     def test_an_evident_loop_is_prefetched_at_once(self):
         ids = list(range(100))
-        for name, max_hops in (("forward", 7), ("backward", 7), ("scores", 7), ("arguments", 9)):
+        # Each score equals its member, so that list looks twice as long, and takes a second round of prefetching.
+        for name, max_hops in (("forward", 7), ("backward", 7), ("scores", 9), ("arguments", 9)):
             with self.subTest(source=name):
                 script = loop(SOURCES[name], BATCHED[1])
                 self.fill(ids)
                 before = self.missing_scripts()
                 hops = self.run_and_compare(script, ids) - (self.missing_scripts() - before)
-                self.assertLessEqual(hops, max_hops)
+                self.assertLessEqual(hops, max_hops, name)
 
     def test_a_short_script_prefetches_nothing(self):
         def guesses():
