@@ -901,7 +901,10 @@ static void test_every_rule_is_needed(void **state) {
         {"an attempt without locks stops before it writes", "request[3] = request[3]:gsub('tries_home ', '')", NONE},
         {"a hop replays the journal",
          "if name == 'START' and request[#request - 1] == '1' and step == 'hop' then request[#request] = '' end", NONE},
-        {"a batch is applied only under its locks", "if step == 'apply' and is_lock then return id end", NONE},
+        {"a batch is applied only under its locks",
+         "if step == 'apply' and name == 'HGETALL' then local locks = {'another key', 'another owner'} "
+         "for i = 1, request[8] do locks[2 * i + 1], locks[2 * i + 2] = request[8 + i], id end return locks end",
+         NONE},
         {"an aborted transaction never commits",
          "if step == 'first' and (name == 'PTTL' or name == 'NOW') then return -2 end", NONE},
         {"a tombstone stops a batch", "if step == 'begin' and name == 'PTTL' then return -2 end", NONE},
