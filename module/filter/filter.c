@@ -20,6 +20,7 @@
 #include "module/lease/divergence.h"
 #include "module/lease/lease.h"
 #include "module/lease/replica_identity.h"
+#include "module/lease/stall.h"
 #include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
 #include "module/lib/slots.h"
@@ -69,6 +70,7 @@ static const struct {
     {"flushdb", FLUSH},       {"cluster", CLUSTER},
     {"select", SELECT},       {"function", FUNCTION},
     {"spublish", SPUBLISH},   {"config", CONFIG},
+    {"wait", WAIT},           {"info", INFO},
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
 
@@ -230,7 +232,14 @@ static KW_INLINE bool may_be_tracked(rm_command *command) {
 /* Special commands continue even after KW.ENTER, because other clients can send MULTI during a busy script. */
 static KW_INLINE verdict accept_plain_command(request *r) {
     r->kind = kind_of(r->name);
-    if (r->name.length == strlen("wait") && kw_text_is(r->name, "wait")) kw_lease_on_wait();
+    if (r->kind == WAIT) {
+        kw_lease_on_wait();
+        kw_aof_on_wait();
+    }
+    if (r->kind == WAIT || r->kind == INFO)
+        r->kind = ORDINARY;
+    else if (r->kind != REPLCONF)
+        kw_stall_may_have_written = true;
     if (r->kind != ORDINARY || kw_fenced || r->is_blocked) return PASS;
     return entered || !(kw_locked_slots || r->overtakes || may_be_tracked(r->command)) ? ACCEPT : PASS;
 }

@@ -19,6 +19,8 @@ typedef enum {
     FUNCTION,
     SPUBLISH,
     CONFIG,
+    WAIT, /* these two become ORDINARY after the first stages */
+    INFO,
 } command_kind;
 
 /* What a command changes for other clients. A slot is meaningful only with the flag before it. */

@@ -27,6 +27,7 @@
 static long long loaded_offset;
 
 static bool needs_update, has_started_up;
+static bool expects_ack;        /* a client has sent WAIT since the last update */
 static int64_t recorded_offset; /* by this process, since it last loaded data */
 
 /* Returns a number that changes when the host boots, or 0 if there is none. */
@@ -79,19 +80,20 @@ void kw_aof_invalidate(void) {
     needs_update = true;
 }
 
-/* A restarted node keeps the previous process's record for as long as the leader may need it. */
-void kw_aof_update(void) {
-    if (!needs_update) return;
-    needs_update = false;
+/*
+ * Returns true if it has recorded the current offset. A restarted node keeps the previous process's record for as long
+ * as the leader may need it.
+ */
+static bool update(void) {
+    needs_update = expects_ack = false;
     int flags = rm.GetContextFlags(kw_context);
     has_started_up |= !(flags & RM_IS_LOADING);
-    if (!kw_lease_has_started() || flags & RM_IS_LOADING) return;
+    if (!kw_lease_has_started() || flags & RM_IS_LOADING) return false;
     kw_aof_record record = {.is_outdated = true, .boot_id = boot_id()};
     if (flags & RM_HAS_AOF) {
-        kw_replication_info replication = kw_info_replication(false);
-        if ((kw_node_primary_id()[0] && !(flags & RM_IS_REPLICA)) || !replication.has_synced) return;
         kw_aof_info file = kw_info_aof();
-        record.offset = replication.offset;
+        if ((kw_node_primary_id()[0] && !(flags & RM_IS_REPLICA)) || !file.has_synced) return false;
+        record.offset = file.offset;
         record.is_outdated = kw_lease_file_aof().is_outdated && file.is_rewriting;
         record.size = file.size + file.buffered;
         record.omits_base = file.base_size == 0;
@@ -99,6 +101,21 @@ void kw_aof_update(void) {
     loaded_offset = 0;
     recorded_offset = record.offset;
     kw_lease_file_save_aof(record);
+    return flags & RM_HAS_AOF;
+}
+
+void kw_aof_update(void) {
+    if (needs_update) (void)update();
+}
+
+void kw_aof_on_wait(void) {
+    expects_ack = true;
+    kw_info_expect_frequent_reads();
+}
+
+/* An update now usually saves the one for the acknowledgment, so one INFO serves both purposes. */
+long long kw_aof_read_offset(void) {
+    return expects_ack && update() ? recorded_offset : kw_info_replication(false).offset;
 }
 
 /*
@@ -108,9 +125,11 @@ void kw_aof_update(void) {
 void kw_aof_on_replconf(rm_command *replconf) {
     uint64_t offset;
     if (!kw_replication_read_ack(replconf, &offset)) {
+        if (kw_replication_is_ack_request(replconf)) kw_info_expect_frequent_reads();
         kw_aof_invalidate();
         return;
     }
+    if (recorded_offset > 0 && (int64_t)offset > recorded_offset) kw_info_expect_frequent_reads();
     needs_update |= (int64_t)offset > recorded_offset;
     kw_aof_update();
     if (kw_lease_file_is_unsaved()) kw_replication_void_ack(replconf);

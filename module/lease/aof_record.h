@@ -12,4 +12,8 @@ void kw_aof_on_replconf(rm_command *replconf);
 void kw_aof_invalidate(void);
 /* Runs the requested update, if any. Call it before the server sends its replies. */
 void kw_aof_update(void);
+/* Call it for WAIT. It only saves work: the record is also stored in time without it. */
+void kw_aof_on_wait(void);
+/* Returns a primary's replication offset, and may update the record. */
+long long kw_aof_read_offset(void);
 void kw_aof_print_info(rm_info_context *info);

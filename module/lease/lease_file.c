@@ -38,6 +38,7 @@ static uint64_t checksum(void) {
     return sum;
 }
 
+/* The file is opened each time, because a descriptor would keep writing to a file that has been deleted or replaced. */
 static bool write_file(bool durably) {
     saved.version = FILE_VERSION;
     saved.checksum = checksum();

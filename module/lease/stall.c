@@ -5,7 +5,7 @@
  */
 #include "module/lease/stall.h"
 
-#include "module/server/info.h"
+#include "module/lease/aof_record.h"
 #include "module/server/node_table.h"
 
 enum {
@@ -13,13 +13,19 @@ enum {
     /* Reading the offset builds an INFO reply. Under load, the sample is therefore up to this old. */
     SAMPLE_US = 5 * 1000,
     BURST_US = 100 * SAMPLE_US,
+    /* A few writes happen without a new command, such as those that a pause has postponed. */
+    QUIET_SAMPLE_US = 100 * 1000,
 };
 
-static uint64_t ran_us, stall_end_us, next_sample_us;
+bool kw_stall_may_have_written;
+
+static uint64_t ran_us, sampled_us, stall_end_us, next_sample_us;
 static long long sampled_offset, stall_offset;
 
 static void sample(uint64_t now_us) {
-    sampled_offset = kw_info_replication(false).offset;
+    sampled_offset = kw_aof_read_offset();
+    sampled_us = now_us;
+    kw_stall_may_have_written = false;
     next_sample_us = (next_sample_us > now_us ? next_sample_us : now_us) + SAMPLE_US;
 }
 
@@ -27,7 +33,8 @@ void kw_stall_on_loop(bool after_sleep) {
     uint64_t now_us = rm.MonotonicMicroseconds(), before_us = ran_us;
     ran_us = now_us;
     if (!kw_node_own_id()[0] || kw_node_primary_id()[0]) return;
-    if (after_sleep && next_sample_us <= now_us + BURST_US) sample(now_us);
+    bool is_due = kw_stall_may_have_written || now_us - sampled_us >= QUIET_SAMPLE_US;
+    if (after_sleep && is_due && next_sample_us <= now_us + BURST_US) sample(now_us);
     if (!before_us || now_us - before_us < STALL_US) return;
     stall_offset = sampled_offset;
     stall_end_us = now_us;

@@ -5,17 +5,79 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "module/lib/resp.h"
 #include "module/server/calls.h"
 
-static int64_t number_in(rm_info *info, const char *field) {
-    const char *text = rm.ServerInfoGetFieldC(info, field);
-    return text ? strtoll(text, NULL, 10) : 0;
+enum { FREQUENT_US = 100 * 1000 };
+
+static uint64_t frequent_until_us;
+
+/* Some sections of INFO, in one of two forms. */
+typedef struct {
+    rm_info *fields;
+    char *text; /* owned */
+} sections;
+
+void kw_info_expect_frequent_reads(void) {
+    frequent_until_us = rm.MonotonicMicroseconds() + FREQUENT_US;
+}
+
+/*
+ * GetServerInfo() copies every field into a tree, which takes five times the instructions of the command. But the
+ * command appears in MONITOR and in the statistics, so it is used only while reads are frequent. It must not interrupt
+ * a script or a load. `second` may be NULL. Without a text, need_section() falls back to the API.
+ */
+static sections call_info(const char *first, const char *second) {
+    if (rm.MonotonicMicroseconds() >= frequent_until_us || kw_server_is_busy()) return (sections){0};
+    bool was_calling = kw_is_calling;
+    kw_is_calling = true;
+    rm_reply *reply = rm.Call(kw_context, "INFO", second ? "cc" : "c", first, second);
+    kw_is_calling = was_calling;
+    kw_text text = kw_reply_string(kw_call_peek(reply));
+    sections info = {.text = text.length ? rm.Alloc(text.length + 1) : NULL};
+    if (info.text) *(char *)mempcpy(info.text, text.bytes, text.length) = '\0';
+    if (reply) rm.FreeCallReply(reply);
+    return info;
+}
+
+/* Switches to this section, unless the command has already provided it. */
+static void need_section(sections *info, const char *section) {
+    if (info->text) return;
+    if (info->fields) rm.FreeServerInfo(NULL, info->fields);
+    info->fields = rm.GetServerInfo(NULL, section);
+}
+
+static sections read_section(const char *section) {
+    sections info = call_info(section, NULL);
+    need_section(&info, section);
+    return info;
+}
+
+static void free_sections(sections *info) {
+    if (info->fields) rm.FreeServerInfo(NULL, info->fields);
+    if (info->text) rm.Free(info->text);
+}
+
+/* Returns the start of a value, which a line break or a null byte ends. It is empty if the field is missing. */
+static const char *value_in(const sections *info, const char *field) {
+    if (!info->text) {
+        const char *value = rm.ServerInfoGetFieldC(info->fields, field);
+        return value ? value : "";
+    }
+    size_t length = strlen(field);
+    for (const char *at = info->text; (at = strstr(at, field)); at += length)
+        if (at > info->text && at[-1] == '\n' && at[length] == ':') return at + length + 1;
+    return "";
+}
+
+static int64_t number_in(const sections *info, const char *field) {
+    return strtoll(value_in(info, field), NULL, 10);
 }
 
 static long long read_number(const char *section, const char *field) {
-    rm_info *info = rm.GetServerInfo(NULL, section);
-    long long number = number_in(info, field);
-    rm.FreeServerInfo(NULL, info);
+    sections info = read_section(section);
+    long long number = number_in(&info, field);
+    free_sections(&info);
     return number;
 }
 
@@ -29,22 +91,25 @@ static bool read_string(const char *section, const char *field, char *value, siz
 }
 
 kw_replication_info kw_info_replication(bool as_replica) {
-    rm_info *info = rm.GetServerInfo(NULL, "replication");
-    kw_replication_info result = {.offset = number_in(info, as_replica ? "slave_repl_offset" : "master_repl_offset"),
-                                  .has_synced = number_in(info, "master_link_down_since_seconds") >= 0};
-    const char *history = rm.ServerInfoGetFieldC(info, "master_replid");
-    if (history && strlen(history) == sizeof result.history) memcpy(result.history, history, sizeof result.history);
-    rm.FreeServerInfo(NULL, info);
+    sections info = read_section("replication");
+    kw_replication_info result = {.offset = number_in(&info, as_replica ? "slave_repl_offset" : "master_repl_offset")};
+    const char *history = value_in(&info, "master_replid");
+    if (strcspn(history, "\r") == sizeof result.history) memcpy(result.history, history, sizeof result.history);
+    free_sections(&info);
     return result;
 }
 
 kw_aof_info kw_info_aof(void) {
-    rm_info *info = rm.GetServerInfo(NULL, "persistence");
-    kw_aof_info result = {.size = number_in(info, "aof_current_size"),
-                          .base_size = number_in(info, "aof_base_size"),
-                          .buffered = number_in(info, "aof_buffer_length")};
-    result.is_rewriting = number_in(info, "aof_rewrite_in_progress") || number_in(info, "aof_rewrite_scheduled");
-    rm.FreeServerInfo(NULL, info);
+    sections info = call_info("persistence", "replication");
+    need_section(&info, "persistence");
+    kw_aof_info result = {.size = number_in(&info, "aof_current_size"),
+                          .base_size = number_in(&info, "aof_base_size"),
+                          .buffered = number_in(&info, "aof_buffer_length")};
+    result.is_rewriting = number_in(&info, "aof_rewrite_in_progress") || number_in(&info, "aof_rewrite_scheduled");
+    need_section(&info, "replication");
+    result.offset = number_in(&info, "master_repl_offset");
+    result.has_synced = number_in(&info, "master_link_down_since_seconds") >= 0;
+    free_sections(&info);
     return result;
 }
 

@@ -7,14 +7,17 @@
 typedef struct {
     long long offset;                /* of a replica, the one that it has applied */
     char history[RM_NODE_ID_LENGTH]; /* the replication ID, or zeros */
-    bool has_synced;                 /* false for a replica that has not synchronized since it started */
 } kw_replication_info;
 
 typedef struct {
     long long size, base_size, buffered; /* in bytes */
     bool is_rewriting;                   /* a rewrite that has failed is scheduled again, which counts too */
+    long long offset;                    /* of the replication stream */
+    bool has_synced;                     /* false for a replica that has not synchronized since it started */
 } kw_aof_info;
 
+/* Makes the reads of the next moment cheaper, at the price of showing them in MONITOR. Their results do not change. */
+void kw_info_expect_frequent_reads(void);
 kw_replication_info kw_info_replication(bool as_replica);
 kw_aof_info kw_info_aof(void);
 /* Returns true if all online replicas have acknowledged the offset, and there are at least `wanted` of them. */
