@@ -29,6 +29,7 @@
 #include "module/txn/key_locks.h"
 #include "module/txn/pending_commands.h"
 #include "module/txn/step_commands.h"
+#include "module/used_databases.h"
 
 enum { API_VERSION = 1 };
 
@@ -65,6 +66,7 @@ static void on_timer(void) {
     kw_divergence_tick();
     if (kw_lease_file_is_diverged()) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
     kw_aof_invalidate();
+    kw_databases_tick();
     recheck_keys(false);
     kw_stable_slots_tick();
 }
@@ -94,6 +96,7 @@ static void on_loading(uint64_t phase) {
     kw_fence_recheck();
     kw_divergence_on_loading(phase);
     kw_aof_on_loading(phase == RM_LOADING_ENDED);
+    kw_databases_on_loading();
     recheck_keys(true);
 }
 
@@ -127,10 +130,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     }
 }
 
-/* INFO keyway, on a cluster node. */
-static void print_info(rm_info_context *info, int for_crash_report) {
-    if (for_crash_report) return;
-    rm.InfoAddSection(info, "");
+static void print_state(rm_info_context *info) {
     kw_lease_print_info(info);
     kw_aof_print_info(info);
     rm.InfoAddFieldLongLong(info, "diverged", kw_divergence_check());
@@ -140,6 +140,13 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     kw_channels_print_info(info);
     rm.InfoAddFieldLongLong(info, "parked_slots", kw_locks_count_parked());
     kw_handover_print_info(info);
+}
+
+/* INFO keyway, on a cluster node. Adding a section fails unless the client has requested it. */
+static void print_info(rm_info_context *info, int for_crash_report) {
+    if (for_crash_report) return;
+    if (rm.InfoAddSection(info, "") == RM_OK) print_state(info);
+    kw_databases_print_info(info);
 }
 
 static bool subscribe(rm_context *context) {

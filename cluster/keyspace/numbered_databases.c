@@ -1,38 +1,17 @@
-/*
- * Maps key names to stored names. The tags must never change, or existing keys would become unreachable. They are
- * unlikely to collide with an application's tags. Each tag's last letter was chosen for its slot: for every k,
- * databases 1 to k are spread evenly over 3 to 12 equal shards, and none is near a shard boundary.
- */
+/* Maps key names to stored names, with the tags in base/database_tags.h. */
 #include "cluster/keyspace/numbered_databases.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/database_tags.h"
 #include "cluster/keyspace/family.h"
-
-/* Columns: database, tag, slot of the tag. */
-#define DATABASES(X)                                                                                                   \
-    X(1, "db1h", 15650)                                                                                                \
-    X(2, "db2s", 2859)                                                                                                 \
-    X(3, "db3q", 6232)                                                                                                 \
-    X(4, "db4s", 8589)                                                                                                 \
-    X(5, "db5u", 12922)                                                                                                \
-    X(6, "db6n", 1139)                                                                                                 \
-    X(7, "db7o", 10083)                                                                                                \
-    X(8, "db8t", 5127)                                                                                                 \
-    X(9, "db9y", 13979)                                                                                                \
-    X(10, "db10s", 7572)                                                                                               \
-    X(11, "db11n", 11577)                                                                                              \
-    X(12, "db12i", 2189)                                                                                               \
-    X(13, "db13a", 15028)                                                                                              \
-    X(14, "db14e", 9127)                                                                                               \
-    X(15, "db15e", 4246)
 
 static const struct kw_namespace namespaces[KW_DATABASES_MAX] = {
 #define X(database_, word, slot_)                                                                                      \
     [database_] = {.database = (database_), .slot = (slot_), .tag = "{" word "}", .tag_len = sizeof(word) + 1},
-    DATABASES(X)
+    KW_DATABASE_TAGS(X)
 #undef X
 };
 
@@ -40,7 +19,7 @@ static const struct kw_namespace namespaces[KW_DATABASES_MAX] = {
 static const struct kw_namespace spread_namespaces[KW_DATABASES_MAX] = {
 #define X(database_, word, slot_)                                                                                      \
     [database_] = {.database = (database_), .spread = true, .tag = "<" word ">", .tag_len = sizeof(word) + 1},
-    DATABASES(X)
+    KW_DATABASE_TAGS(X)
 #undef X
 };
 

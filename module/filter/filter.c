@@ -38,6 +38,7 @@
 #include "module/txn/rejection_numbers.h"
 #include "module/txn/reservations.h"
 #include "module/txn/step_commands.h"
+#include "module/used_databases.h"
 
 enum { ADMIN_PRIORITY = 1, ADMIN_RESERVATION_MS = 100, MULTI_CHECK_US = 100 * 1000 };
 
@@ -147,11 +148,12 @@ static void apply_or_defer(const request *r) {
 
 /* ---- The stages for every command. They are inlined, and call nothing else in this file for a plain command. */
 
-/* The module's own calls need no filtering. */
+/* The module's own calls are never rejected or rewritten, but they can create keys. */
 static KW_INLINE verdict read_name(request *r) {
-    if (kw_is_calling) return ACCEPT;
     r->name = kw_argument(r->command, 0);
-    return PASS;
+    if (!kw_is_calling) return PASS;
+    kw_databases_note_command(r->command, r->name);
+    return ACCEPT;
 }
 
 /* Notices what has happened since the previous command, for which the server has no event. */
@@ -218,6 +220,11 @@ static KW_INLINE verdict check_family_names(request *r) {
     r->is_blocked = kw_families_filter(r->command, &slot);
     r->slot = slot;
     return PASS; /* the name and the number of arguments are unchanged */
+}
+
+static KW_INLINE verdict note_databases(request *r) {
+    kw_databases_note_command(r->command, r->name);
+    return PASS;
 }
 
 static KW_INLINE verdict divert_hop_call(request *r) {
@@ -385,6 +392,7 @@ static KW_INLINE verdict run_first_stages(request *r) {
     RUN(r, catch_up);
     RUN(r, remove_proxy_tag);
     RUN(r, check_family_names);
+    RUN(r, note_databases);
     RUN(r, divert_hop_call);
     RUN(r, accept_plain_command);
     return PASS;

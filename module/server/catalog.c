@@ -26,6 +26,8 @@ typedef struct {
     bool may_hide_keys; /* it has keys that its specifications do not describe */
 } catalog_entry;
 
+uint8_t kw_catalog_key_bounds[32][32];
+
 static kw_arena catalog_arena;
 static kw_table catalog; /* of catalog_entry */
 static bool is_current;
@@ -72,6 +74,26 @@ static bool is_independent_of_caller(kw_text name) {
     return false;
 }
 
+/* Another module's flags and specifications are not trusted. A script's calls pass the filter themselves. */
+static long long find_key_bound(const catalog_entry *entry) {
+    if (entry->info.is_from_module) return entry->info.is_own ? 1 : KW_NO_KEY_BOUND;
+    if (!entry->info.writes) return 1;
+    long long bound = entry->may_hide_keys ? KW_NO_KEY_BOUND : 1;
+    for (size_t i = 0; i < entry->spec_count; i++) {
+        const key_spec *spec = &entry->specs[i];
+        if (spec->keyword || spec->is_counted || spec->last < 0) return KW_NO_KEY_BOUND;
+        if (bound <= spec->start + spec->last) bound = spec->start + spec->last + 1;
+    }
+    return bound < KW_NO_KEY_BOUND ? bound : KW_NO_KEY_BOUND;
+}
+
+/* A subcommand counts for its container. */
+static void raise_key_bound(const char *name, const catalog_entry *entry) {
+    uint8_t *stored = &kw_catalog_key_bounds[name[0] & 31][strcspn(name, "|") & 31];
+    uint8_t bound = (uint8_t)find_key_bound(entry);
+    if (*stored < bound) *stored = bound;
+}
+
 static void add_commands(kw_arena *arena, kw_text reply) {
     enum { NAME, ARITY, FLAGS, FIRST_KEY, LAST_KEY, KEY_STEP, KEY_SPECS = 8, SUBCOMMANDS };
     kw_list commands = kw_reply_elements(arena, reply);
@@ -100,15 +122,17 @@ static void add_commands(kw_arena *arena, kw_text reply) {
         command->may_need_caller =
             !has_keys && !command->writes && !command->is_from_module && !is_independent_of_caller(name);
         modules_move_keys |= command->is_from_module && command->has_movable_keys;
-        command->is_own = command->is_from_module && kw_text_skip(&name, "kw.");
+        command->is_own = command->is_from_module && strncmp(name.bytes, "kw.", strlen("kw.")) == 0;
         command->has_subcommands = kw_reply_head(fields.items[SUBCOMMANDS]).children > 0;
         read_key_specs(entry, specs);
+        raise_key_bound(name.bytes, entry);
         add_commands(arena, fields.items[SUBCOMMANDS]);
     }
 }
 
 void kw_catalog_forget(void) {
     catalog = (kw_table){0};
+    memset(kw_catalog_key_bounds, 0, sizeof kw_catalog_key_bounds);
     kw_arena_clear(&catalog_arena);
     is_current = false;
 }

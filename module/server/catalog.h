@@ -33,6 +33,19 @@ const kw_command_info *kw_catalog_find_at(rm_command *command, int position);
  */
 int *kw_catalog_keys(rm_string **argv, int argc, int *count);
 
+/*
+ * Indexed by a name's first letter and length, both modulo 32. No command with such a name writes to a key at this
+ * position or later. 0 means that there is no such command, and KW_NO_KEY_BOUND that any argument can be a key.
+ */
+extern uint8_t kw_catalog_key_bounds[32][32];
+enum { KW_NO_KEY_BOUND = UINT8_MAX };
+
+/* Returns a position after which the command names no key that it writes to. That is 0 for most reads. */
+static inline int kw_catalog_last_written_key(kw_text name) {
+    int bound = name.length ? kw_catalog_key_bounds[name.bytes[0] & 31][name.length & 31] : 0;
+    return bound == 0 || bound == KW_NO_KEY_BOUND ? INT32_MAX : bound - 1;
+}
+
 static inline bool kw_command_accepts(const kw_command_info *command, long long argc) {
     return command->arity > 0 ? argc == command->arity : argc >= -command->arity;
 }

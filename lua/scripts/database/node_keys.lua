@@ -11,10 +11,42 @@ local function node_keys()
   for prefix, slot in string.gmatch(ARGV[1], '(.%w+.)(%d+)') do
     prefixes[#prefixes + 1], slots[#slots + 1] = prefix, slot
   end
+  local keys = { prefixes = prefixes }
+  local used -- bit n is clear if database n has no keys in its slot; nil if that is unknown
+
+  -- Takes a reply to INFO keyway_databases, in which the module tells which databases need no counting. Returns true if
+  -- it does.
+  function keys.skip_unused(info)
+    used = type(info) == 'string' and tonumber(string.match(info, '\nkeyway_used_databases:(%d+)')) or nil
+    return used ~= nil
+  end
+
+  -- Asks the module for the same. Returns the number of all keys on this node, or nil if it has not responded.
+  function keys.ask_module()
+    local info = #prefixes > 0 and redis.pcall('INFO', 'keyspace', 'keyway_databases')
+    return keys.skip_unused(info) and tonumber(string.match(info, '\ndb0:keys=(%d+)') or 0) or nil
+  end
+
+  local function may_use_slot(database)
+    return not used or bit.band(used, 2 ^ database) ~= 0
+  end
+
+  local slot_sizes = {}
+
+  local function slot_size_of(database)
+    slot_sizes[database] = slot_sizes[database] or redis.pcall('CLUSTER', 'COUNTKEYSINSLOT', slots[database])
+    return slot_sizes[database]
+  end
+
   -- Counting a slot's keys fails if the node's ACL denies it. All databases are then counted like distributed ones.
-  local probe = #prefixes > 0 and redis.pcall('CLUSTER', 'COUNTKEYSINSLOT', 0)
-  local is_denied = type(probe) == 'table'
-  local keys = { prefixes = prefixes, is_denied = is_denied }
+  function keys.is_denied()
+    for database = 1, #prefixes do
+      if may_use_slot(database) then
+        return type(slot_size_of(database)) == 'table'
+      end
+    end
+    return false
+  end
 
   function keys.database_of(name)
     if string.sub(name, 2, 3) == 'db' then
@@ -28,12 +60,12 @@ local function node_keys()
   end
 
   function keys.is_distributed(database)
-    return is_denied or string.sub(prefixes[database], 1, 1) == '<'
+    return keys.is_denied() or string.sub(prefixes[database], 1, 1) == '<'
   end
 
   -- Returns true if the node has too many keys to count those of the distributed databases.
   function keys.is_estimated()
-    return (is_denied or string.find(ARGV[1], '<')) and redis.call('DBSIZE') > MAX_LISTED
+    return (keys.is_denied() or string.find(ARGV[1], '<')) and redis.call('DBSIZE') > MAX_LISTED
   end
 
   -- Returns the number of keys by database. Only the entries of distributed databases are meaningful.
@@ -45,7 +77,7 @@ local function node_keys()
         names[i] = redis.call('RANDOMKEY') or ''
       end
     else
-      names = redis.call('KEYS', is_denied and '?db*' or '<db*')
+      names = redis.call('KEYS', keys.is_denied() and '?db*' or '<db*')
     end
     for _, name in ipairs(names) do
       local database = keys.database_of(name)
@@ -59,9 +91,8 @@ local function node_keys()
   -- Returns the number of keys that a numbered database has on this node.
   function keys.size_of(database)
     if not keys.is_distributed(database) then
-      -- Many clients send INFO on every new connection, so an empty slot costs only one call.
-      local slot_size = redis.call('CLUSTER', 'COUNTKEYSINSLOT', slots[database])
-      return slot_size > 0 and slot_keys(prefixes[database]).count() or 0
+      local slot_size = may_use_slot(database) and slot_size_of(database) or 0
+      return slot_size > 0 and slot_keys(prefixes[database], slots[database], slot_size).count() or 0
     end
     distributed_sizes = distributed_sizes or count_distributed()
     return math.floor((distributed_sizes[database] or 0) + 0.5)
@@ -75,8 +106,9 @@ local function node_keys()
     return size
   end
 
-  function keys.count()
-    return selected > 0 and keys.size_of(selected) or math.max(redis.call('DBSIZE') - size_of_numbered(), 0)
+  -- `node_size` is the number of all keys, if the caller knows it.
+  function keys.count(node_size)
+    return selected > 0 and keys.size_of(selected) or math.max((node_size or redis.call('DBSIZE')) - size_of_numbered(), 0)
   end
 
   -- Returns true if database 0 is selected, and no other is known to have a key on this node.

@@ -12,7 +12,7 @@ elseif ARGV[3] then
   local name, cursor = database_keys.find(ARGV[3])
   return name and { 1, name } or cursor
 end
-local size = database_keys.count()
+local size = database_keys.count(database_keys.ask_module())
 if size == 0 then
   return { database_keys.is_estimated() and -1 or 0, false }
 end

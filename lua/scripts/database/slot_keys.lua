@@ -3,9 +3,10 @@
 local ALL = 2147483647 -- a limit that includes every key
 local MAX_LISTED = 10000 -- more keys than this are not listed at once, or counted one by one
 
-local function slot_keys(prefix)
-  local slot = tonumber(redis.pcall('CLUSTER', 'KEYSLOT', prefix)) -- a server without cluster mode has no slots
-  local slot_size = slot and redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot) or redis.call('DBSIZE')
+-- `slot` and `slot_size` are optional.
+local function slot_keys(prefix, slot, slot_size)
+  slot = slot or tonumber(redis.pcall('CLUSTER', 'KEYSLOT', prefix)) -- a server without cluster mode has no slots
+  slot_size = slot_size or slot and redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot) or redis.call('DBSIZE')
   local keys = { slot_size = slot_size }
 
   -- Returns the database's stored names among the first `limit` keys of the slot.

@@ -1,0 +1,84 @@
+/*
+ * Lets INFO, DBSIZE and RANDOMKEY skip the numbered databases that have no keys here, which would cost one or two
+ * commands each (lua/scripts/database/node_keys.lua). It covers the databases that are stored in one slot. It may
+ * report an empty database, but never omits one that has keys.
+ *
+ * A key is either loaded, or named by a write that passes the filter. That includes a script's calls, the replication
+ * stream and both kinds of slot migration. Looking at the name there is much cheaper than a keyspace event per new key.
+ * The filter sees a command before it is queued or blocked, so it may run at any later time. A database therefore
+ * counts as used until the process exits.
+ */
+#include "module/used_databases.h"
+
+#include <stdio.h>
+
+#include "base/database_tags.h"
+#include "module/lease/stop_serving.h"
+#include "module/lib/resp.h"
+#include "module/server/atomic_migration.h"
+#include "module/server/calls.h"
+
+enum { MAX_SEARCHED_KEYS = 10000 }; /* per slot */
+
+static const struct {
+    const char *prefix;
+    int slot;
+} databases[] = {
+#define X(database, tag, slot) [database] = {"{" tag "}", slot},
+    KW_DATABASE_TAGS(X)
+#undef X
+};
+enum { DATABASES = sizeof databases / sizeof *databases };
+
+/* Bit n stands for database n. */
+static unsigned used;
+static unsigned unsearched; /* its slot may have loaded keys */
+
+void kw_databases_note_name(kw_text name) {
+    kw_text rest = name;
+    uint64_t number;
+    if (!kw_text_skip(&rest, "{db") || !kw_text_read_number(&rest, DATABASES - 1, &number) || number == 0) return;
+    if (!(used >> number & 1) && kw_text_skip(&name, databases[number].prefix)) used |= 1U << number;
+}
+
+/* The commands in an append-only file bypass the filter and raise no event for a loaded key. */
+void kw_databases_on_loading(void) {
+    unsearched = (1U << DATABASES) - 2;
+}
+
+/* Returns the unsearched databases whose keys a command could see. A server hides some slots that it does not serve. */
+static unsigned searchable(void) {
+    unsigned found = 0;
+    for (unsigned number = 1; unsearched >> number; number++)
+        if (unsearched >> number & 1 && kw_atomic_slot_is_served(databases[number].slot)) found |= 1U << number;
+    return found;
+}
+
+static bool may_have_keys(unsigned number) {
+    rm_reply *reply = rm.Call(kw_context, "CLUSTER", "cll", "GETKEYSINSLOT", (long long)databases[number].slot,
+                              (long long)MAX_SEARCHED_KEYS);
+    kw_text names = kw_call_peek(reply);
+    kw_token head = kw_reply_head(names);
+    bool is_complete = head.type == '*' && head.children < MAX_SEARCHED_KEYS;
+    char line[16]; /* a name starts a line */
+    snprintf(line, sizeof line, "\n%s", databases[number].prefix);
+    bool found = !is_complete || kw_text_contains(names, line);
+    if (reply) rm.FreeCallReply(reply);
+    return found;
+}
+
+/* A replica waits for its promotion, because it cannot tell which slots an import hides. */
+void kw_databases_tick(void) {
+    if (!unsearched || kw_server_is_busy() || kw_server_is_replica()) return;
+    if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER)) return;
+    unsigned due = searchable();
+    for (unsigned number = 1; due >> number; number++)
+        if (due >> number & 1 && may_have_keys(number)) used |= 1U << number;
+    unsearched &= ~due;
+}
+
+/* A primary without a lease reports nothing, so that the scripts run the commands that it rejects. */
+void kw_databases_print_info(rm_info_context *info) {
+    if (!kw_fenced && rm.InfoAddSection(info, "databases") == RM_OK)
+        rm.InfoAddFieldLongLong(info, "used_databases", used | searchable());
+}

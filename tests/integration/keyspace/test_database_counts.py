@@ -1,0 +1,152 @@
+"""INFO, DBSIZE and RANDOMKEY skip the numbered databases that a node does not have (module/used_databases.c), and stay exact."""
+
+import re
+
+import pytest
+
+import harness
+from harness import slot_of, wait_until
+
+TAGS = "db1h db2s db3q db4s db5u db6n db7o db8t db9y db10s db11n db12i db13a db14e db15e".split()
+COMMANDS = ("INFO", "DBSIZE", "RANDOMKEY")
+
+
+def stored(database, name="k"):
+    return "{%s}%s" % (TAGS[database - 1], name)
+
+
+def neighbor(database):
+    """Returns a key of database 0 in the slot of another database."""
+    return "0" + stored(database)
+
+
+class DatabaseCounts(harness.ProxyTest):
+    """Each test has its own cluster, because a node remembers the databases that it has had."""
+
+    @classmethod
+    def setUpClass(cls):
+        pass
+
+    @classmethod
+    def tearDownClass(cls):
+        pass
+
+    def start(self, *shape, **options):
+        self.cluster = harness.Cluster(*shape, **options)
+        self.addCleanup(self.cluster.stop)
+        self.proxy = self.start_proxy({"workers": 1}, self.cluster)
+        self.c = self.client()
+        self.assertNoErrors(self.c.pipeline([("SET", neighbor(n), 0) for n in range(1, 16)]))
+        return self.cluster.nodes[0]
+
+    def used(self, node):
+        mask = int(node.info("keyway")["keyway_used_databases"])
+        return {n for n in range(16) if mask >> n & 1}
+
+    def cost(self, node, command):
+        """Returns the number of commands in the script that the proxy sends, including the EVAL."""
+        with node.client() as monitor:
+            monitor.ok("MONITOR")
+            self.c.ok(command)
+            node("ECHO", "end")
+            lines = list(iter(lambda: re.sub(rb'.*"ECHO" "end"', b"", monitor.read()), b""))
+        return sum(bool(re.match(rb'\S+ \[0 (lua\]|\S+ "EVAL")', line)) for line in lines)
+
+    def assertSizes(self, numbered, in_zero=15):
+        info = self.c.ok("INFO")
+        self.assertEqual({int(n): int(keys) for n, keys in re.findall(rb"\ndb(\d+):keys=(\d+)", info)}, {0: in_zero, **numbered})
+        self.assertNotIn(b"keyway_", info)
+        self.assertEqual(self.c("DBSIZE"), in_zero)
+        self.assertEqual({key[:1] for key in self.c.pipeline([("RANDOMKEY",)] * 20)}, {b"0"})
+
+    @pytest.mark.core
+    def test_unused_databases_cost_nothing(self):
+        node = self.start(1)
+        wait_until(lambda: self.used(node) == set(), what="the search after the start")
+        self.assertEqual([self.cost(node, command) for command in COMMANDS], [2, 3, 3])
+        self.assertSizes({})
+        with self.start_proxy({"workers": 1}, self.cluster).client() as other:
+            self.assertNoErrors(other.pipeline([("SELECT", 4), ("GET", "k"), ("SELECT", 3), ("SET", "k", 1)]))
+        self.assertSizes({3: 1})
+        self.assertEqual([self.cost(node, command) for command in ("INFO", "DBSIZE")], [4, 5])
+
+    def test_without_the_module(self):
+        node = self.start(1, module=False)
+        node("SET", stored(3), 1)
+        self.assertSizes({3: 1})
+        node("FLUSHALL")
+        self.assertEqual([self.cost(node, command) for command in COMMANDS], [17, 18, 18])
+
+    def test_every_way_to_write_a_first_key(self):
+        node = self.start(1)
+        payload = node("DUMP", neighbor(1))
+        node("RPUSH", neighbor(5) + "list", 1, 2)
+        writes = [
+            ("MSET", neighbor(1), 0, stored(1), 1),
+            ("COPY", neighbor(2), stored(2)),
+            ("BITOP", "NOT", stored(3), neighbor(3)),
+            ("XGROUP", "CREATE", stored(4), "group", "$", "MKSTREAM"),
+            ("SORT", neighbor(5) + "list", "STORE", stored(5)),
+            ("RESTORE", stored(6), 0, payload),
+            ("EVAL", "return redis.call('INCR', '{' .. ARGV[1] .. '}k')", 1, neighbor(7), TAGS[6]),
+            ("KW.AFTER:0:%d" % 2**62, "sadd", stored(8), 1),
+        ]
+        sizes = {}
+        for database, write in enumerate(writes, 1):
+            self.assertNotIsInstance(node(*write), harness.ReplyError)
+            sizes[database] = 1
+            self.assertSizes(sizes, 16)
+        with node.client() as queued:
+            queued.pipeline([("MULTI",), ("SET", stored(15), 1)])
+            self.assertSizes(sizes, 16)
+            queued.ok("EXEC")
+        self.assertSizes({**sizes, 15: 1}, 16)
+
+    def test_a_restart(self):
+        node = self.start(1, config={"appendfsync": "always"})
+        node("SET", stored(1), "in the base file")
+        node("BGREWRITEAOF")
+        wait_until(lambda: node.info("persistence")["aof_rewrite_in_progress"] == "0", what="the rewrite")
+        node("SET", stored(12), "in a command")
+        self.assertLessEqual({1, 12}, self.used(node.restart()))
+        wait_until(lambda: self.used(node) == {1, 12}, what="the search")
+        wait_until(lambda: self.c("GET", neighbor(1)) == b"0", what="the node to serve")
+        self.assertSizes({1: 1, 12: 1})
+
+    def test_a_full_sync_and_a_failover(self):
+        primary = self.start(1, 1)
+        replica = self.cluster.nodes[1]
+        replica.kill()
+        primary("SET", stored(2), "in the snapshot")
+        primary("DEBUG", "CHANGE-REPL-ID")
+        replica.start()
+        wait_until(lambda: replica("DBSIZE") == 16, 30, "the full sync")
+        primary("SET", stored(9), "in the stream")
+        self.cluster.failover(0)
+        wait_until(lambda: self.used(replica) == {2, 9}, what="the search")
+        self.c.ok("SET", neighbor(1), 0)  # the proxy follows the failover
+        self.assertSizes({2: 1, 9: 1})
+
+    def check_migration(self, migrate):
+        source = self.start(2)
+        target, slot = self.cluster.nodes[1], slot_of(stored(2))
+        source("SET", stored(2), 1)
+        self.assertSizes({2: 1})
+        migrate(source, target, slot)
+        wait_until(lambda: source.info("keyspace")["db0"].startswith("keys=6,"), 30, "the source to delete its copies")
+        self.assertEqual(self.used(target), {2})
+        self.assertSizes({2: 1})
+
+    def test_a_migration_key_by_key(self):
+        self.check_migration(lambda source, target, slot: self.cluster.migrate_slot(slot, target))
+
+    def test_an_atomic_migration(self):
+        def migrate(source, target, slot):
+            if source("COMMAND", "INFO", "cluster|migrateslots") != [None]:
+                source("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.id)
+            elif source("COMMAND", "INFO", "cluster|migration") != [None]:
+                target("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
+            else:
+                self.skipTest("the server has no atomic slot migration")
+
+        self.check_migration(migrate)
