@@ -56,6 +56,12 @@ class Acknowledgments(harness.ProxyTest):
     def test_wait_confirms_only_recorded_writes(self):
         self.check_rounds("WAIT", 1, 0)
 
+    def test_info_keyway_while_the_module_calls_info_itself(self):
+        commands = [("MULTI",), ("SET", "k", 1), ("WAIT", 1, 0), ("INFO", "keyway"), ("INCR", "k"), ("EXEC",), ("WAIT", 1, 0)]
+        *_, (_, _, info, count), replicas = self.c.pipeline(commands)
+        self.assertEqual((harness.parse_info(info)["keyway_diverged"], count, replicas), ("0", 2, 1))
+        self.assertEqual(self.replica.info("keyway")["keyway_diverged"], "0")
+
     def test_waitaof_confirms_only_recorded_writes(self):
         if self.primary("COMMAND", "INFO", "waitaof") == [None]:
             self.skipTest("the server has no WAITAOF")
