@@ -125,12 +125,15 @@ struct kw_arg kw_namespace_restore(const struct kw_namespace *ns, const char *st
     return (struct kw_arg){stored + ns->tag_len, len - ns->tag_len};
 }
 
-unsigned kw_namespace_database_of(const char *stored, size_t len) {
-    if (KW_LIKELY(len < 6 || memcmp(stored + 1, "db", 2) != 0)) return 0;
+static KW_NOINLINE unsigned find_database(const char *stored, size_t len) {
     for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
         if (has_tag(kw_namespace_get(database), stored, len)) return database;
     }
     return 0;
+}
+
+KW_INLINE unsigned kw_namespace_database_of(const char *stored, size_t len) {
+    return KW_LIKELY(len < 6 || memcmp(stored + 1, "db", 2) != 0) ? 0 : find_database(stored, len);
 }
 
 bool kw_namespace_is_internal(const char *stored, size_t len) {

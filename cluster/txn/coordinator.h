@@ -42,7 +42,7 @@ struct kw_txn_cluster {
     unsigned (*shard_of)(void *ctx, unsigned slot);
     /* If locks are unavailable, sets `*reason` to a static message that tells the client how to fix that. */
     enum kw_txn_locking (*locking)(void *ctx, const char **reason);
-    /* Optional. Reports that a step has found a key locked or reserved, which may be in this slot. */
+    /* Optional. Reports a slot that may have caused a transaction's first conflict. */
     void (*on_conflict)(void *ctx, unsigned slot);
     void *ctx;
 };

@@ -338,7 +338,8 @@ static void take_silence(struct kw_txn *txn, bool was_recorded) {
 
 static void report_conflict(const struct kw_txn *txn, const struct kw_txn_step *step) {
     const struct kw_txn_cluster *cluster = &txn->options.cluster;
-    for (size_t i = 0; cluster->on_conflict && i < step->slots.len / sizeof(uint16_t); i++)
+    if (!cluster->on_conflict || txn->conflicts > 0 || txn->attempt.committed) return;
+    for (size_t i = 0; i < step->slots.len / sizeof(uint16_t); i++)
         cluster->on_conflict(cluster->ctx, ((const uint16_t *)step->slots.data)[i]);
 }
 

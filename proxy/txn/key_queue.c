@@ -110,6 +110,7 @@ void kw_txn_queue_note_overlaps(struct kw_txn_scheduler *scheduler, const struct
 
 /* Among similar keys, the lowest slot wins. Proxies that chose different homes would lock each other's. */
 size_t kw_txn_hottest_key(struct kw_worker *worker, const struct kw_txn_program *program) {
+    enum { MIN_CONFLICTS = 8 }; /* fewer are chance encounters */
     uint32_t now_s = kw_worker_now_s(worker);
     unsigned highest = 0;
     size_t hottest = SIZE_MAX;
@@ -117,7 +118,7 @@ size_t kw_txn_hottest_key(struct kw_worker *worker, const struct kw_txn_program 
         unsigned count = kw_contention_of(program->keys[i]->slot, now_s);
         if (count > highest) highest = count;
     }
-    for (size_t i = 0; i < program->key_count && highest > 0; i++) {
+    for (size_t i = 0; i < program->key_count && highest >= MIN_CONFLICTS; i++) {
         bool is_lower = hottest == SIZE_MAX || program->keys[i]->slot < program->keys[hottest]->slot;
         if (is_lower && kw_contention_of(program->keys[i]->slot, now_s) > highest / 2) hottest = i;
     }
