@@ -277,10 +277,10 @@ class HeldTransactions(FaultTest):
         self.assertEqual(self.balances(), [70, 130])
 
     def test_reads_do_not_starve_behind_writers_on_one_hash_tag(self):
-        keys, stop = [self.cluster.key(PARTICIPANT, "hot%d" % i) for i in range(8)], threading.Event()
+        keys, stop = [self.cluster.key(PARTICIPANT, "hot%d" % i, 9) for i in range(8)], threading.Event()
 
         def write(client, number):
-            commands = multi(("INCR", self.cluster.key(HOME, "count", number)), ("INCR", keys[number]))
+            commands = multi(("INCR", self.cluster.key(HOME, "count", 1 + number)), ("INCR", keys[number]))
             while not stop.is_set():
                 reply = client.pipeline(commands)[-1]
                 if not isinstance(reply, list):
