@@ -3,8 +3,9 @@ Measure cross-slot writes on a shared key, next to commit 765f4c56 and a plain s
 
 Keyway gets three shards, a metadata node, and two proxies with two workers each. Every primary has a replica and an
 append-only file. Slots are never co-located. Times are in round trips (RT) of a relay that adds 10 ms in front of each
-primary, and costs are in instructions, so the host's speed matters little. The systems take turns in every round, and
-results are medians. The exit status is 1 if Keyway returns an error or a wrong result.
+primary, and costs are in instructions, so the host's speed matters little. The timed systems take turns in every round, and
+results are medians. Counting instructions requires an idle host, or the nodes time out under callgrind. The exit status is 1
+if a row fails on Keyway.
 
   ./dev bench contention
   ./dev bench contention --quick --no-baseline --only board-rate,limiter
@@ -62,11 +63,13 @@ class System:
     """The build of Keyway in `bin_dir`, or a plain server if that is None."""
 
     def __init__(self, bin_dir, options, replicas=1, is_distant=False, counted=0):
+        self.meta = None
         self.options, round_trip = options, is_distant * options.round_trip / 1000
         if bin_dir:
             keyway = transaction_costs.Keyway(bin_dir, replicas, round_trip, counted, workers=2, proxies=2, directives={"request-timeout": None})
+            self.meta = keyway.meta
             self.primaries, self.replicas, self.close = keyway.primaries, keyway.cluster.nodes[3:], keyway.close
-            self.ports = [proxy.port for proxy in keyway.proxies]
+            self.proxies, self.ports = keyway.proxies, [proxy.port for proxy in keyway.proxies]
             self.relay_port = round_trip and keyway.relay_ports[0]
         else:
             server = measure.PlainServer(replicas=replicas, machines=[lease.Counted("")] * counted).start()
@@ -79,6 +82,15 @@ class System:
 
     def connect(self, number=0):
         return harness.Client(self.ports[number % len(self.ports)], timeout=120)
+
+    def settle(self):
+        """A transaction does not wait for a replica that has fallen behind, which would make it look cheap."""
+        if self.meta:
+            self.meta.wait_in_sync(timeout=120)
+
+    def counters(self):
+        infos = [proxy.info("keyway") for proxy in self.proxies]
+        return [sum(int(info["cross_slot_" + name]) for info in infos) for name in ("transactions", "merged", "retries")]
 
     def round_trip_s(self):
         """Includes the relay's own overhead."""
@@ -396,17 +408,44 @@ ROWS = {
 # ---- The run
 
 
+@contextlib.contextmanager
+def noting_counters(name, keyway, notes):
+    before = keyway and keyway.counters()
+    yield
+    if keyway:
+        total, merged, retries = (now - then for now, then in zip(keyway.counters(), before))
+        if merged or retries:
+            notes.append("- `%s`: %d transactions, %.0f%% merged, %d retries" % (name, total, 100 * merged / total, retries))
+
+
 def measure_row(name, systems, options):
     """Returns the median of each system, or None if a sample failed."""
     samples = {system: [] for system in systems}
     for number in range(min(options.rounds, ROWS[name].max_rounds or options.rounds)):
         for system in [system for system in systems if samples[system] is not None][:: -1 if number % 2 else 1]:
+            systems[system].settle()
             try:
                 samples[system].append(ROWS[name].sample(systems[system]))
             except (Failed, harness.ReplyError) as error:
                 samples[system] = None
                 print("%s, %s: %s" % (name, system, error), file=sys.stderr, flush=True)
-    return {system: values and statistics.median(values) for system, values in samples.items()}
+    medians = {system: values and statistics.median(values) for system, values in samples.items()}
+    if sys.stderr.isatty():
+        print(name, medians, file=sys.stderr)
+    return medians
+
+
+def measure_rows(builds, options, results, notes):
+    for setup in (DISTANT, UNREPLICATED, COUNTED):
+        names = [name for name in options.rows if ROWS[name].setup is setup]
+        # Counts need no interleaving, and even an idle node keeps callgrind busy.
+        groups = [[system] for system in builds] if setup is COUNTED else [builds]
+        for group in groups if names else ():
+            with contextlib.ExitStack() as stack:
+                systems = {system: stack.enter_context(contextlib.closing(System(builds[system], options, **setup))) for system in group}
+                for name in names:
+                    with noting_counters(name, systems.get(KEYWAY), notes):
+                        results[name].update(measure_row(name, systems, options))
 
 
 def figure(value):
@@ -455,16 +494,13 @@ def main(args):
     if not options.no_baseline:
         builds[BASELINE] = baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"])
     print("{date}, commit {commit}, Redis {redis}, {processors} CPUs ({processor})".format(**measure.host_info()), flush=True)
-    results = {}
-    for setup in (DISTANT, UNREPLICATED, COUNTED):
-        if names := [name for name in options.rows if ROWS[name].setup is setup]:
-            with contextlib.ExitStack() as stack:
-                systems = {name: stack.enter_context(contextlib.closing(System(build, options, **setup))) for name, build in builds.items()}
-                for name in names:
-                    if sys.stderr.isatty():
-                        print("Measuring %s..." % name, file=sys.stderr)
-                    results[name] = measure_row(name, systems, options)
-    header = ["Measurement", "ID", KEYWAY, BASELINE, PLAIN, "Ratio", "Target", "Verdict"]
-    print_table("Shared keys", header, [cells_of(name, results[name]) for name in options.rows])
+    results, notes = collections.defaultdict(dict), []
+    try:
+        measure_rows(builds, options, results, notes)
+    finally:  # A system that fails to start must not discard the earlier rows.
+        header = ["Measurement", "ID", KEYWAY, BASELINE, PLAIN, "Ratio", "Target", "Verdict"]
+        print_table("Shared keys", header, [cells_of(name, results[name]) for name in options.rows if results.get(name)])
+        if notes:
+            print("\nKeyway's counters follow. A slow host causes retries and cancels merged batches, which distorts the figures.\n", *notes, sep="\n")
     if any(medians[KEYWAY] is None for medians in results.values()):
         raise SystemExit(1)

@@ -23,14 +23,19 @@ IDLE_SECONDS = 2
 
 
 class Counted(harness.Machine):
-    """Runs a server under callgrind, with the module in `directory`."""
+    """Runs a server under callgrind, with the module in `directory`. A `deferred` one is much faster until start_counting()."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, deferred=False):
+        self.options = ["--callgrind-out-file=callgrind", "--instr-atstart=" + ("no" if deferred else "yes")]
         self.module = os.path.abspath(os.path.join(directory, "keyway.so"))
 
     def spawn(self, argv, *args, **kw):
         argv = [self.module if arg.endswith("keyway.so") else arg for arg in argv]
-        return super().spawn(["valgrind", "-q", "--tool=callgrind", "--callgrind-out-file=callgrind", *argv], *args, **kw)
+        return super().spawn(["valgrind", "-q", "--tool=callgrind", *self.options, *argv], *args, **kw)
+
+
+def start_counting(node):
+    subprocess.run(["vgdb", "--pid=%d" % node.proc.pid, "instrumentation", "on"], check=True, capture_output=True)
 
 
 def instructions(node, periodic=PERIODIC):

@@ -42,11 +42,13 @@ class Keyway:
 
     def __init__(self, bin_dir, replicas=1, round_trip=0, counted=0, family=None, workers=1, learns=False, proxies=1, directives=None):
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
-            self.cluster = measure.cluster(3, replicas, 60000, machines=[lease.Counted(bin_dir)] * counted + [harness.LOCAL] * 6)
+            self.cluster = measure.cluster(3, replicas, 60000, machines=[lease.Counted(bin_dir, deferred=True)] * counted + [harness.LOCAL] * 6)
             self.primaries = self.cluster.nodes[:3]
             if round_trip:
                 self.add_distance(round_trip)
-            self.meta = meta_harness.MetaCluster(1, {"move-together-for": 600 if learns else 0, **baseline.meta_directives()})
+            down_after = 20000 if counted else None  # callgrind stalls a node whenever it meets new code
+            meta_settings = {"move-together-for": 600 if learns else 0, "down-after": down_after, **baseline.meta_directives()}
+            self.meta = meta_harness.MetaCluster(1, meta_settings)
             baseline.attach(self.meta, self.cluster)
             settings = {"workers": workers, "request-timeout": 60000, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
             self.proxies = [harness.Proxy(None, {**settings, **(directives or {})}) for _ in range(proxies)]
@@ -55,6 +57,8 @@ class Keyway:
         self.proxy, self.client = self.proxies[0], clients[0]
         if family:
             self.client.ok("KEYWAY", "FAMILY", "SET", *family)
+        for node in self.cluster.nodes[:counted]:
+            lease.start_counting(node)
 
     def add_distance(self, round_trip):
         """The proxies, the metadata node and the replicas all follow the announced ports."""
