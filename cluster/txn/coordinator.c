@@ -218,6 +218,10 @@ static void retry(struct kw_txn *txn) {
 }
 
 static void record_conflict(struct kw_txn *txn, const struct kw_txn_time *time) {
+    struct kw_txn_wait *wait = &txn->wait;
+    if (!wait->holder[0] || strcmp(wait->holder, wait->winner) != 0) wait->overtaken_us = time->now_us;
+    memcpy(wait->winner, wait->holder, sizeof(wait->winner));
+    if (txn->phase == KW_PHASE_BEGINNING) wait->reserves_home = txn->status == KW_STATUS_CONFLICT;
     kw_str_clear(&txn->last_error);
     if (++txn->conflicts < CONFLICTS_BEFORE_RESERVING) return;
     txn->reserve_ms = (unsigned)(2 * (time->now_us - txn->attempt.started_us) + 2ULL * MAX_BACKOFF_US) / 1000;
@@ -734,6 +738,10 @@ bool kw_txn_is_locking(const struct kw_txn *txn) {
 bool kw_txn_withdraw(struct kw_txn *txn) {
     txn->is_outdated = true;
     return txn->phase == KW_PHASE_STARTING && !txn->renewal && !txn->reply.len && !txn->replied;
+}
+
+uint64_t kw_txn_overtaken_us(const struct kw_txn *txn) {
+    return txn->wait.overtaken_us;
 }
 
 bool kw_txn_is_committed(const struct kw_txn *txn) {

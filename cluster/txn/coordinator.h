@@ -204,6 +204,9 @@ bool kw_txn_withdraw(struct kw_txn *txn);
 /* Returns true while it is taking locks, waiting for them, or backing off after a conflict. */
 bool kw_txn_is_locking(const struct kw_txn *txn);
 
+/* Returns when it last had to yield to a transaction that it had not met before, or 0. Such a wait is no stall. */
+uint64_t kw_txn_overtaken_us(const struct kw_txn *txn);
+
 /* Returns true once the commit point has been replicated. */
 bool kw_txn_is_committed(const struct kw_txn *txn);
 

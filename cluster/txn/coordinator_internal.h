@@ -104,13 +104,16 @@ struct kw_txn_hops {
     bool was_lost;         /* such a hop may still reach its node */
 };
 
-/* Deadlock detection, while the transaction waits for an undeclared key. */
+/* Conflicts, and deadlock detection while the transaction waits for an undeclared key. */
 struct kw_txn_wait {
     uint64_t blocked_us;
     char holder[KW_TXN_ID_SIZE];    /* the transaction that holds the key; empty if not waiting */
     char inspected[KW_TXN_ID_SIZE]; /* the current position in the chain of waiting transactions */
     unsigned chain_length;
     bool is_victim;
+    bool reserves_home;          /* its BEGIN has last met a lock */
+    uint64_t overtaken_us;       /* see kw_txn_overtaken_us() */
+    char winner[KW_TXN_ID_SIZE]; /* the holder that its last attempt has met */
     bool holder_is_parked;
 };
 

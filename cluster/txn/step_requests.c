@@ -472,7 +472,9 @@ static void plan_begin(struct kw_txn *txn) {
     struct kw_txn_step *step = step_for(txn, txn->home_slot);
     struct header header = command_header(txn, step, program->needs_hops ? "first" : "begin");
     bool will_lock = txn->attempt.distributed, may_write = kw_txn_program_may_write(program);
-    header.reserve_ms = txn->reserve_ms;
+    /* Transactions that lock nothing here would otherwise keep each other out, and never stop reserving. */
+    bool may_lock_home = program->needs_hops && !txn->attempt.copies_keys;
+    header.reserve_ms = may_lock_home || txn->wait.reserves_home ? txn->reserve_ms : 0;
     header.copying = txn->attempt.copies_keys && will_lock ? txn : NULL;
     add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->attempt.locks_home);
     set_flag(&header, "distributed", txn->attempt.distributed);

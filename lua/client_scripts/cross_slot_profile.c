@@ -12,7 +12,7 @@ enum { PROBATION_RUNS = 8 };
 enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
 
 /* A call that does not finish with copies locks the contended key, and makes the concurrent ones start over. */
-enum { COPY_PENALTY = 4, MAX_COPY_SCORE = 16, COPY_SKIPS = 64 };
+enum { COPY_PENALTY = 4, COPY_THRESHOLD = 8, MAX_COPY_DOUBT = 16, COPY_SKIPS = 64 };
 
 static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
 
@@ -51,14 +51,11 @@ bool kw_script_profile_tries_copies(struct kw_script_profile *profile) {
 }
 
 bool kw_script_profile_trusts_copies(const struct kw_script_profile *profile) {
-    return profile->copy_score > 0;
+    return profile->copy_doubt < COPY_THRESHOLD;
 }
 
 void kw_script_profile_record_copies(struct kw_script_profile *profile, bool finished) {
-    if (finished) {
-        profile->copy_score += profile->copy_score < MAX_COPY_SCORE;
-    } else {
-        profile->copy_score = profile->copy_score > COPY_PENALTY ? profile->copy_score - COPY_PENALTY : 0;
-    }
-    profile->copy_skips = profile->copy_score > 0 ? 0 : COPY_SKIPS;
+    if (finished && profile->copy_doubt > 0) profile->copy_doubt--;
+    if (!finished && profile->copy_doubt < MAX_COPY_DOUBT) profile->copy_doubt += COPY_PENALTY;
+    profile->copy_skips = finished || kw_script_profile_trusts_copies(profile) ? 0 : COPY_SKIPS;
 }

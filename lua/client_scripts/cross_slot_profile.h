@@ -32,7 +32,7 @@ struct kw_script_profile {
     struct kw_script_reach untagged, tagged;
     unsigned home_key;   /* the index of the declared key that it is expected to use first */
     unsigned home_score; /* rises with calls that only read on the home shard, and falls with others */
-    unsigned copy_score; /* rises with calls that finish with copies of their keys, and falls with others */
+    unsigned copy_doubt; /* rises with calls that cannot finish with copies of their keys, and falls with others */
     unsigned copy_skips; /* the calls to run without copies before the next try */
 };
 

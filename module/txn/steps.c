@@ -512,6 +512,7 @@ void kw_step_commit_batch(kw_step *s, kw_text frames) {
     kw_text record = record_name(s), protocol = s->resp == 3 ? TEXT("batch3") : TEXT("batch2");
     kw_step_set_fields(s, record, LIST(TEXT("protocol"), protocol, TEXT("program"), frames));
     kw_lock_set(s, record, TEXT(""));
+    for (size_t i = 0; i < s->slot_count && s->reserve_ms; i++) s->server->reserve(s->slots[i], s->since_ms, 0);
 }
 
 /* Runs the home shard's commands if none of their keys is locked, and commits if other shards hold locks. */

@@ -17,7 +17,7 @@ unsigned kw_contention_of(unsigned slot, uint32_t now_s) {
     return age_s < COUNT_BITS ? (uint32_t)entry >> age_s : 0;
 }
 
-void kw_contention_add(unsigned slot, uint32_t now_s) {
-    uint64_t entry = (uint64_t)now_s << COUNT_BITS | (kw_contention_of(slot, now_s) + 1);
+void kw_contention_add(unsigned slot, enum kw_contention_weight weight, uint32_t now_s) {
+    uint64_t entry = (uint64_t)now_s << COUNT_BITS | (kw_contention_of(slot, now_s) + weight);
     atomic_store_explicit(&entries[slot], entry, memory_order_relaxed);
 }

@@ -145,7 +145,8 @@ static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uin
     link->node->rejection_rtt_us = now_us - req->sent_us;
     /* A follower waits for the request before it anyway, and its own keys may not be locked at all. */
     if (req->follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
-    if (req->slot >= 0 && !req->lock.waits) kw_contention_add((unsigned)req->slot, kw_worker_now_s(link->worker));
+    if (req->slot >= 0 && !req->lock.waits)
+        kw_contention_add((unsigned)req->slot, KW_CONTENTION_REJECTED, kw_worker_now_s(link->worker));
     if (req->lock.waits < UINT8_MAX) req->lock.waits++;
     return req->lock.waits == 1 ? 0 : kw_key_locks_backoff_us(req->lock.waits);
 }

@@ -104,13 +104,13 @@ static void take_claims(struct kw_txn_run *run, bool only_locked) {
 void kw_txn_queue_note_overlaps(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program) {
     for (size_t i = 0; i < program->key_count && scheduler->claims.count > 0; i++) {
         const struct kw_txn_key *key = program->keys[i];
-        if (find_claim(scheduler, key->node.hash)) kw_contention_add(key->slot, kw_worker_now_s(scheduler->worker));
+        if (find_claim(scheduler, key->node.hash))
+            kw_contention_add(key->slot, KW_CONTENDED, kw_worker_now_s(scheduler->worker));
     }
 }
 
 /* Among similar keys, the lowest slot wins. Proxies that chose different homes would lock each other's. */
 size_t kw_txn_hottest_key(struct kw_worker *worker, const struct kw_txn_program *program) {
-    enum { MIN_CONFLICTS = 8 }; /* fewer are chance encounters */
     uint32_t now_s = kw_worker_now_s(worker);
     unsigned highest = 0;
     size_t hottest = SIZE_MAX;
@@ -118,7 +118,7 @@ size_t kw_txn_hottest_key(struct kw_worker *worker, const struct kw_txn_program 
         unsigned count = kw_contention_of(program->keys[i]->slot, now_s);
         if (count > highest) highest = count;
     }
-    for (size_t i = 0; i < program->key_count && highest >= MIN_CONFLICTS; i++) {
+    for (size_t i = 0; i < program->key_count && highest >= KW_CONTENDED; i++) {
         bool is_lower = hottest == SIZE_MAX || program->keys[i]->slot < program->keys[hottest]->slot;
         if (is_lower && kw_contention_of(program->keys[i]->slot, now_s) > highest / 2) hottest = i;
     }

@@ -86,7 +86,7 @@ static enum kw_txn_locking check_locking(void *ctx, const char **reason) {
 }
 
 static void on_conflict(void *ctx, unsigned slot) {
-    kw_contention_add(slot, kw_worker_now_s(ctx));
+    kw_contention_add(slot, KW_CONTENTION_RETRIED, kw_worker_now_s(ctx));
 }
 
 bool kw_txn_scheduler_can_lock(struct kw_worker *worker) {
@@ -485,10 +485,11 @@ void kw_txn_scheduler_abandon(struct kw_worker *worker) {
     kw_worker_wake(worker);
 }
 
-/* A run that waits for one shard must not hold back the clients that need only others. */
+/* A run that waits for one shard or one holder must not hold back the clients that need neither. */
 static void check_stall(struct kw_txn_run *run) {
-    uint64_t now_us = kw_worker_now_us(run->scheduler->worker), age_us = run->start_us ? now_us - run->start_us : 0;
-    if (age_us < KW_UNRESPONSIVE_US) return;
+    uint64_t now_us = kw_worker_now_us(run->scheduler->worker), overtaken_us = kw_txn_overtaken_us(run->txn);
+    uint64_t age_us = now_us - (overtaken_us > run->start_us ? overtaken_us : run->start_us);
+    if (!run->start_us || age_us < KW_UNRESPONSIVE_US) return;
     if (run->batch.count > 1 && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
     kw_txn_queue_leave_home(run);
     if (age_us < QUEUE_STALL_US || !run->claims.len) return;
