@@ -72,12 +72,13 @@ class System:
             self.proxies, self.ports = keyway.proxies, [proxy.port for proxy in keyway.proxies]
             self.relay_port = round_trip and keyway.relay_ports[0]
         else:
-            server = measure.PlainServer(replicas=replicas, machines=[lease.Counted("")] * counted).start()
+            server = measure.PlainServer(replicas=replicas, machines=[lease.Counted("", deferred=True)] * counted).start()
             self.primaries, self.replicas, self.close = [server], server.replicas, server.kill
             self.relay_port = round_trip and DelayRelay(server.port, round_trip / 2).listener.getsockname()[1]
             self.ports = [self.relay_port or server.port]
         self.client = self.connect()
-        for node in self.primaries if counted else ():
+        for node in (self.primaries + self.replicas)[:counted]:
+            lease.set_counting(node, False)
             node("CONFIG", "SET", "slowlog-log-slower-than", 10**7)  # every step is slow under callgrind
 
     def connect(self, number=0):
@@ -223,10 +224,7 @@ class Load:
 
 
 def net_cost(nodes, read, work, idle_s):
-    """Returns what each operation adds to the nodes' counters, beyond timers and polling. work() returns their number.
-
-    read(node) returns the increase since its previous call.
-    """
+    """Returns what each operation adds to the nodes' counters, beyond timers and polling. work() returns their number."""
 
     def read_all():
         return [(read(node), time.monotonic()) for node in nodes]
@@ -236,13 +234,24 @@ def net_cost(nodes, read, work, idle_s):
     second = read_all()
     count = work()
     total = 0
-    for (_, idle_began), (idle, began), (busy, ended) in zip(first, second, read_all()):
-        total += busy - idle * (ended - began) / (began - idle_began)
+    for (start, idle_began), (idle, began), (busy, ended) in zip(first, second, read_all()):
+        total += busy - idle - (idle - start) * (ended - began) / (began - idle_began)
     return total / count
 
 
 def instructions(system, nodes, work):
-    return net_cost(nodes, lambda node: lease.instructions(node, None)[0], work, system.options.seconds / 2)
+    """Counts one node at a time. Several would saturate the CPUs, and their timers would run less often than when idle.
+
+    work(seconds) returns the number of operations.
+    """
+    total, seconds = 0, system.options.seconds
+    for node in nodes:
+        lease.set_counting(node, True)
+        work(seconds / 2)  # callgrind translates all code again
+        system.settle()
+        total += net_cost([node], lease.instructions_so_far, lambda: work(seconds), seconds / 2)
+        lease.set_counting(node, False)
+    return total
 
 
 # ---- Rows. Each function takes one sample on a system.
@@ -274,8 +283,12 @@ def read_latency(system):
 def load_instructions(new_workload, clients):
     def sample(system):
         with Load(system, new_workload(), clients) as load:
-            warm_up = load.start(system.options.seconds / 4).wait()
-            return instructions(system, system.primaries, lambda: load.start(system.options.seconds).wait() - warm_up)
+
+            def work(seconds):
+                before = len(load.finished)
+                return load.start(seconds).wait() - before
+
+            return instructions(system, system.primaries, work)
 
     return sample
 
@@ -323,9 +336,10 @@ def acknowledgment(role):
     """Writes directly to the first primary, so that only the module differs between the systems."""
 
     def sample(system):
-        key, count = next(TAGS[0]), int(150 * system.options.seconds)
+        key = next(TAGS[0])
 
-        def work():
+        def work(seconds):
+            count = int(150 * seconds)
             for _ in range(count):
                 expect(client.pipeline([("SET", key, "v"), ("WAIT", 1, 60000)]), [b"OK", 1])
             return count
@@ -356,11 +370,10 @@ def tagged_loop(system):
 
 def node_commands(command):
     def sample(system):
-        totals, count = collections.Counter(), 40
+        count = 40
 
         def read(node):
-            before, totals[node] = totals[node], int(node.info("stats")["total_commands_processed"])
-            return totals[node] - before
+            return int(node.info("stats")["total_commands_processed"])
 
         def work():
             for _ in range(count):

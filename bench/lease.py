@@ -23,7 +23,7 @@ IDLE_SECONDS = 2
 
 
 class Counted(harness.Machine):
-    """Runs a server under callgrind, with the module in `directory`. A `deferred` one is much faster until start_counting()."""
+    """Runs a server under callgrind, with the module in `directory`. A `deferred` one is much faster until set_counting()."""
 
     def __init__(self, directory, deferred=False):
         self.options = ["--callgrind-out-file=callgrind", "--instr-atstart=" + ("no" if deferred else "yes")]
@@ -34,13 +34,22 @@ class Counted(harness.Machine):
         return super().spawn(["valgrind", "-q", "--tool=callgrind", *self.options, *argv], *args, **kw)
 
 
-def start_counting(node):
-    subprocess.run(["vgdb", "--pid=%d" % node.proc.pid, "instrumentation", "on"], check=True, capture_output=True)
+def monitor(node, *command):
+    return subprocess.run(["vgdb", "--pid=%d" % node.proc.pid, *command], check=True, capture_output=True, text=True).stdout
+
+
+def set_counting(node, is_on):
+    monitor(node, "instrumentation", "on" if is_on else "off")
+
+
+def instructions_so_far(node):
+    """Writes no profile, so it stalls the node much less than instructions() does."""
+    return sum(map(int, re.findall(r"^events-\d+: (\d+)", monitor(node, "status", "internal"), re.M)))
 
 
 def instructions(node, periodic=PERIODIC):
     """Returns the count since the previous call, and its periodic part. Pass None to skip that part, which is slow."""
-    subprocess.run(["vgdb", "--pid=%d" % node.proc.pid, "dump"], check=True, capture_output=True)
+    monitor(node, "dump")
     (path,) = [os.path.join(node.dir, name) for name in os.listdir(node.dir) if name.startswith("callgrind.")]
     with open(path) as f:
         count = cost_meter.summary(f.read())

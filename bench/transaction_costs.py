@@ -58,7 +58,7 @@ class Keyway:
         if family:
             self.client.ok("KEYWAY", "FAMILY", "SET", *family)
         for node in self.cluster.nodes[:counted]:
-            lease.start_counting(node)
+            lease.set_counting(node, True)
 
     def add_distance(self, round_trip):
         """The proxies, the metadata node and the replicas all follow the announced ports."""
