@@ -398,7 +398,7 @@ void kw_info_merge_add(struct kw_info_merge *merge, const char *text, size_t len
     for (struct kw_arg rest = {text, len}; rest.len;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
         if (line.len && line.data[line.len - 1] == '\r') line.len--;
-        if (line.len > 2 && line.data[0] == '#' && !kw_arg_equals(line, "# keyway")) {
+        if (line.len > 2 && line.data[0] == '#' && !kw_starts_with(line.data, line.len, "# keyway")) {
             struct kw_arg name = {line.data + 2, line.len - 2};
             if (merge->merged == 0) insert(merge, merge->count, true, name, kw_arg_of(""));
             section = find_section(merge, name);
