@@ -486,7 +486,7 @@ static int walk_entry(const redisReply *entry, int depth, int *added) {
     if (result > 0) ++*added;
     const redisReply *subs = depth == 0 ? kw_redis_at(entry, 9) : NULL;
     for (size_t i = 0; i < kw_redis_len(subs) && i < SUBCOMMANDS_MAX; i++) {
-        int err = walk_entry(subs->element[i], depth + 1, added);
+        int err = walk_entry(kw_redis_at(subs, i), depth + 1, added);
         if (err) return err;
     }
     return 0;

@@ -26,7 +26,7 @@ from restart_harness import upgrade
 class Gate(socketserver.ThreadingTCPServer):
     """Relays connections to a metadata node while `is_open` is set, and hides the node's own address from the proxy."""
 
-    daemon_threads = True
+    daemon_threads = allow_reuse_address = True
 
     def __init__(self, port):
         super().__init__((harness.HOST, harness.free_port()), None)
