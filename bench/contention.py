@@ -239,17 +239,21 @@ def net_cost(nodes, read, work, idle_s):
     return total / count
 
 
-def instructions(system, nodes, work):
-    """Counts one node at a time. Several would saturate the CPUs, and their timers would run less often than when idle.
+def instructions(system, nodes, work, is_saturated=False):
+    """Counts one node at a time, because several would compete for the CPUs. work(seconds) returns the number of operations.
 
-    work(seconds) returns the number of operations.
+    A saturated node is polled less often than an idle one, so its count includes the polling and is an upper bound.
     """
     total, seconds = 0, system.options.seconds
     for node in nodes:
         lease.set_counting(node, True)
         work(seconds / 2)  # callgrind translates all code again
         system.settle()
-        total += net_cost([node], lease.instructions_so_far, lambda: work(seconds), seconds / 2)
+        if is_saturated:
+            before, count = lease.instructions_so_far(node), work(seconds)
+            total += (lease.instructions_so_far(node) - before) / count
+        else:
+            total += net_cost([node], lease.instructions_so_far, lambda: work(seconds), seconds / 2)
         lease.set_counting(node, False)
     return total
 
@@ -288,7 +292,7 @@ def load_instructions(new_workload, clients):
                 before = len(load.finished)
                 return load.start(seconds).wait() - before
 
-            return instructions(system, system.primaries, work)
+            return instructions(system, system.primaries, work, is_saturated=clients > 1)
 
     return sample
 

@@ -18,15 +18,21 @@ import cost_meter
 import harness
 
 WORKLOADS = [(command, depth) for command in ("get", "set") for depth in (1, 50)]
-PERIODIC = re.compile(r"^ *([\d,]+) (?:.*:(?:serverCron|moduleTimerHandler|clusterReadHandler) |.* /\S*:kw_aof_update\b)", re.M)
+TIMERS = ("serverCron", "moduleTimerHandler", "clusterReadHandler")
+PERIODIC = re.compile(r"^ *([\d,]+) (?:.*:(?:%s) |.* /\S*:kw_aof_update\b)" % "|".join(TIMERS), re.M)
 IDLE_SECONDS = 2
 
 
 class Counted(harness.Machine):
-    """Runs a server under callgrind, with the module in `directory`. A `deferred` one is much faster until set_counting()."""
+    """Runs a server under callgrind, with the module in `directory`.
+
+    A `deferred` one is much faster until set_counting(), and never counts its timers or the cluster bus.
+    """
 
     def __init__(self, directory, deferred=False):
         self.options = ["--callgrind-out-file=callgrind", "--instr-atstart=" + ("no" if deferred else "yes")]
+        if deferred:
+            self.options += ["--toggle-collect=" + name for name in TIMERS] + ["--collect-atstart=yes"]
         self.module = os.path.abspath(os.path.join(directory, "keyway.so"))
 
     def spawn(self, argv, *args, **kw):
