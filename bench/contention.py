@@ -274,6 +274,7 @@ def rate(new_workload):
 
 
 def read_latency(system):
+    """Uses the mean. Several fast reads fit between two locks, so the median would hide the waits."""
     round_trip_s, board, times = system.round_trip_s(), Board(), []
     with Load(system, board) as load:
         load.start(system.options.seconds * 4 / 3)
@@ -281,7 +282,7 @@ def read_latency(system):
         while not times or time.monotonic() < load.deadline:
             times.append(seconds_of(system.client.ok, "ZSCORE", board.key, 1))
         load.wait()
-    return statistics.median(times) / round_trip_s
+    return statistics.mean(times) / round_trip_s
 
 
 def load_instructions(new_workload, clients):
@@ -403,7 +404,7 @@ class Row(NamedTuple):
 ROWS = {
     "board-rate": Row("Leaderboard `MULTI`, 50 clients, per RT", DISTANT, rate(Board), BASELINE, at_least=20),
     "board-cost": Row("Leaderboard `MULTI`, node instructions", COUNTED, load_instructions(Board, CLIENTS), PLAIN, at_most=3.5),
-    "board-read": Row("`ZSCORE` on that leaderboard meanwhile, RT", DISTANT, read_latency, at_most=2),
+    "board-read": Row("Concurrent `ZSCORE` on that leaderboard, mean RT", DISTANT, read_latency, at_most=2),
     "several": Row("`MULTI` with hot keys on three shards, 50 clients, per RT", DISTANT, rate(SeveralBoards), BASELINE),
     "limiter": Row("Limiter script with a global key, 50 clients, per RT", DISTANT, rate(Limiter), BASELINE, at_least=10),
     "multi-one": Row("One uncontended `MULTI`, RT", DISTANT, multi_latency, BASELINE),
