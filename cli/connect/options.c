@@ -10,8 +10,8 @@
 /* The variables of the addresses are read in choose_cluster.c, and those of the logins in credentials.c, each as a
  * group. */
 const struct kw_conn_option_row kw_conn_options[KW_CONN_OPTIONS] = {
-    [KW_CONN_PROXY] = {"proxy"},
-    [KW_CONN_META] = {"meta"},
+    [KW_CONN_PROXY] = {.name = "proxy"},
+    [KW_CONN_META] = {.name = "meta"},
     [KW_CONN_META_SECRET] = {"meta-secret", .help = "Secret of the metadata service"},
     [KW_CONN_CLUSTER_USER] = {"cluster-username", .help = "ACL user for the Redis nodes"},
     [KW_CONN_CLUSTER_PASSWORD] = {"cluster-password", .help = "Password for the Redis nodes"},
