@@ -111,6 +111,7 @@ static bool uses_shard(const struct kw_worker *worker, const struct kw_txn_progr
 void kw_txn_batch_submit(struct kw_txn_scheduler *scheduler) {
     struct kw_worker *worker = scheduler->worker, *shared = &worker->server->workers[worker->server->worker_count - 1];
     struct kw_queued_txn *first = scheduler->pipelined.first;
+    KW_ASSERT(first);
     bool is_contended = false;
     scheduler->pipelined = (struct kw_txn_batch){0};
     for (const struct kw_queued_txn *queued = first; queued; queued = queued->next) {
