@@ -24,8 +24,8 @@ void kw_order_note_waiting(struct kw_worker *worker, const struct kw_request *re
 bool kw_order_may_send(struct kw_worker *worker, const struct kw_request *req, struct kw_link **prefer);
 
 /*
- * The same for a cross-slot transaction in these slots. If `is_merged`, it joins the one batch that the pass starts,
- * and can follow the earlier members in any slot.
+ * Returns true if a cross-slot transaction in these slots may start now. With `is_merged`, it joins the batch that this
+ * pass starts, so it does not wait for the earlier members of that batch.
  */
 bool kw_order_may_start(const struct kw_worker *worker, const uint16_t *slots, size_t count, bool is_merged);
 void kw_order_note_txn(struct kw_worker *worker, const struct kw_request *req, const uint16_t *slots, size_t count,
