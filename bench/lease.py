@@ -84,7 +84,7 @@ def measure(directory, leased, requests):
     cluster = harness.Cluster(1, 1, 60000, harness.ANONYMOUS_ACCESS, machines=[Counted(directory), harness.LOCAL])
     primary, replica = cluster.nodes
     for node, members in ((replica, []), (primary, [replica.id])) if leased else ():
-        node("KW.LEASE", "GRANT", node.info("keyway")["keyway_lease_serial"], 1, 1, *members)
+        node("KW.LEASE", "GRANT", node.info("keyway")["keyway_lease_serial"], 1, 1, 0, node.id, len(members), *members)
     costs = [per_idle_second(primary)] + [per_command(primary, command, depth, requests) for command, depth in WORKLOADS]
     assert not leased or primary.info("keyway")["keyway_lease_fences"] == "0", "the primary lost its lease, so the figures are void"
     cluster.stop()

@@ -289,6 +289,12 @@ static bool proxies_are_fenced(void *ctx, uint64_t version) {
     return kw_api_proxies_acknowledged(((struct kw_meta_server *)ctx)->api, KW_PROXY_FENCED, version);
 }
 
+static const struct kw_topology *observe(void *ctx, bool refreshes) {
+    struct kw_observer *observer = ((struct kw_meta_server *)ctx)->observer;
+    if (refreshes) kw_observer_refresh(observer);
+    return observer ? kw_observer_topology(observer) : NULL;
+}
+
 /* Creates the observer, failover, migration and lease components. */
 static void start_leader_work(struct kw_meta_server *server) {
     const struct kw_meta_settings *settings = server->settings;
@@ -299,6 +305,7 @@ static void start_leader_work(struct kw_meta_server *server) {
         .settings = settings,
         .auth = &server->nodes_auth,
         .fenced = proxies_are_fenced,
+        .observe = observe,
         .ctx = server,
     };
     server->observer = kw_observer_new(&server->loop, server->raft_node, settings);

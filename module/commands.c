@@ -13,6 +13,7 @@
 #include "module/families.h"
 #include "module/filter/filter.h"
 #include "module/lease/lease.h"
+#include "module/lease/orders.h"
 #include "module/lease/stop_serving.h"
 #include "module/lib/slots.h"
 #include "module/migration_guards.h"
@@ -181,6 +182,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.locked.no-lease", locked_command, "fast"},
         {"kw.collision", kw_collision_command, "fast no-auth"},
         {"kw.unleased", kw_unleased_command, "fast no-auth allow-stale allow-loading allow-busy"},
+        {"kw.managed", kw_managed_command, "fast no-auth allow-stale"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
         {"kw.create", create_command, "write fast"},
         {"kw.import", kw_import_command, "fast may-replicate"},

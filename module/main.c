@@ -81,9 +81,9 @@ static void start_term(void) {
 }
 
 static void on_role_change(void) {
+    kw_lease_on_role_change();
     kw_handover_reset();
     start_term();
-    kw_lease_on_role_change();
     kw_atomic_on_role_change();
     kw_imports_revoke();
     kw_channels_on_role_change();
@@ -112,6 +112,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_LOOP: on_loop(phase == RM_LOOP_AFTER_SLEEP); break;
     case RM_EVENT_CRON: on_timer(); break;
     case RM_EVENT_ROLE: on_role_change(); break;
+    case RM_EVENT_PRIMARY_LINK: kw_lease_on_primary_link(phase == RM_LINK_UP); break;
     case RM_EVENT_LOADING: on_loading(phase); break;
     case RM_EVENT_FLUSH: recheck_keys(true); break;
     case RM_EVENT_MODULE: kw_catalog_forget(); break;
@@ -150,9 +151,9 @@ static void print_info(rm_info_context *info, int for_crash_report) {
 }
 
 static bool subscribe(rm_context *context) {
-    static const uint64_t events[] = {RM_EVENT_ROLE,   RM_EVENT_LOOP,     RM_EVENT_CLIENT,
-                                      RM_EVENT_CONFIG, RM_EVENT_FLUSH,    RM_EVENT_LOADING,
-                                      RM_EVENT_CRON,   RM_EVENT_SHUTDOWN, RM_EVENT_MODULE};
+    static const uint64_t events[] = {RM_EVENT_ROLE,   RM_EVENT_LOOP,        RM_EVENT_CLIENT, RM_EVENT_CONFIG,
+                                      RM_EVENT_FLUSH,  RM_EVENT_LOADING,     RM_EVENT_CRON,   RM_EVENT_SHUTDOWN,
+                                      RM_EVENT_MODULE, RM_EVENT_PRIMARY_LINK};
     for (size_t i = 0; i < sizeof events / sizeof *events; i++)
         if (rm.SubscribeToServerEvent(context, (rm_event){events[i], 1}, on_server_event) != RM_OK) return false;
     if (rm.GetContextFlags(context) & RM_IS_CLUSTER && rm.RegisterInfoFunc) rm.RegisterInfoFunc(context, print_info);

@@ -182,6 +182,14 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "keyway-cli failover 10.0.0.11:6379 --to 10.0.0.14:6379",
     },
     {
+        .name = "failover offline",
+        .summary = "Promote a replica while the metadata service is down",
+        .usage = "REPLICA [options]",
+        .description = "REPLICA is the HOST:PORT to promote. Writes pause while the replica catches up. "
+                       "The metadata service records the new primary when it is back.",
+        .examples = "keyway-cli failover offline 10.0.0.14:6379",
+    },
+    {
         .name = "failover pause",
         .summary = "Pause automatic failover for maintenance",
         .usage = "[--for SECONDS] [options]",

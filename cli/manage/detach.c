@@ -86,10 +86,13 @@ static bool is_managed(struct kw_cli_meta_link *link, const struct kw_topology *
     return managed;
 }
 
-/* Returns true, after an error message, if the node has restarted as a primary. Its replicas must not copy it yet. */
-static bool may_have_lost_data(const struct kw_cli_redis_node *node) {
+/* Returns true, after an error message, if the node has restarted and is still the primary. It must not be copied. */
+static bool may_have_lost_data(const struct kw_cli_redis_node *node, const char *id) {
     redisReply *info = redisCommand(node->link, "INFO keyway");
-    bool restarted = kw_redis_info_is(kw_redis_string(info), "keyway_lease", "waiting");
+    bool restarted = kw_redis_info_is(kw_redis_string(info), "keyway_lease", "waiting") &&
+                     strstr(kw_redis_string(info), "keyway_followed_primary:") == NULL &&
+                     (strstr(kw_redis_string(info), "keyway_order_primary:") == NULL ||
+                      kw_redis_info_is(kw_redis_string(info), "keyway_order_primary", id));
     freeReplyObject(info);
     if (restarted)
         kw_report_error("Primary %s has restarted and may have lost data, which its replicas would lose too. Compare "
@@ -108,7 +111,7 @@ static int release(const struct kw_topology *topo, const struct kw_cli_login *lo
         struct kw_cli_redis_node node;
         if (kw_cli_redis_node_open(&node, topo->nodes[i].host, topo->nodes[i].port, login, NODE_TIMEOUT_MS) != 0)
             continue;
-        released += !may_have_lost_data(&node) && kw_cli_redis_node_release(&node);
+        released += !may_have_lost_data(&node, topo->nodes[i].id) && kw_cli_redis_node_release(&node);
         kw_cli_redis_node_close(&node);
     }
     (void)printf("Restored Redis Cluster's built-in failover on %u of %u nodes.%s\n", released, topo->node_count,

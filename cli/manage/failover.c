@@ -13,6 +13,7 @@
 #include "cli/connect/attached_cluster.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
+#include "cli/manage/offline_failover.h"
 #include "cluster/redis_reply.h"
 
 /* Longer than the leader's own failover timeout, so it expires only if the leader is gone. */
@@ -157,6 +158,11 @@ static int fail_over(const struct kw_cli_context *cli, const redisReply *primary
 
 static int run(struct kw_cli_context *cli) {
     const struct kw_cli_cluster *cluster = &cli->cluster;
+    if (!kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command)) {
+        if (cli->meta->code != KW_EPROTOCOL)
+            kw_report_error("If the metadata service is down, run `keyway-cli failover offline REPLICA` instead.");
+        return KW_EXIT_FAILED;
+    }
     const redisReply *primary = kw_cli_cluster_require_primary(cluster, cli->args[0]);
     const redisReply *node = kw_cli_cluster_find(cluster, cli->args[0]);
     const redisReply *to = node != primary ? node : NULL;
@@ -203,9 +209,21 @@ static int resume_failover(struct kw_cli_context *cli) {
     return KW_EXIT_OK;
 }
 
+static const struct kw_cli_option offline_options[] = {
+    {"force", NULL,
+     "Promote without the primary, which you must have stopped. Writes that the replica has not received are lost.",
+     .flag = &kw_cli.force},
+    KW_CLI_LOGIN_OPTION,
+    {0},
+};
+
 static const struct kw_cli_command actions[] = {
-    {"pause", pause_failover, ON_PAUSE, .synopsis = "[--for SECONDS]", .interrupted = KW_CLI_IN_DOUBT("status")},
-    {"resume", resume_failover, .synopsis = "", .interrupted = KW_CLI_IN_DOUBT("status")},
+    {"offline", kw_cli_fail_over_offline, .options = offline_options, .needs = KW_CLI_LOGIN,
+     .server = KW_CLI_SERVER_NODE, .min_args = 1, .max_args = 1, .synopsis = "REPLICA",
+     .interrupted = "Writes may stay paused for 7 seconds. Run ROLE on the replica to check whether it was promoted."},
+    {"pause", pause_failover, ON_PAUSE, .needs = KW_CLI_CLUSTER, .synopsis = "[--for SECONDS]",
+     .interrupted = KW_CLI_IN_DOUBT("status")},
+    {"resume", resume_failover, .needs = KW_CLI_CLUSTER, .synopsis = "", .interrupted = KW_CLI_IN_DOUBT("status")},
     {0},
 };
 
@@ -217,7 +235,7 @@ const struct kw_cli_command kw_cli_command_failover = {
     .actions = actions,
     .action_anywhere = true,
     .options = options,
-    .needs = KW_CLI_CLUSTER,
+    .needs = KW_CLI_META,
     .timeout_s = TIMEOUT_S,
     .interrupted = "The metadata leader finishes a failover that has started. Run `keyway-cli status` before you "
                    "repeat the command, because it would fail over again.",

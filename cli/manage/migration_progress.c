@@ -434,7 +434,7 @@ static void report_stuck(const struct progress *progress, const char *text) {
     if (progress->shown && isatty(STDOUT_FILENO) == 1) (void)fputs("\n", stdout);
     (void)fflush(stdout);
     kw_report_error("The slot migration has made no progress for %llus: %s. The leader keeps retrying. Fix the cause "
-                    "and run the command again, or run `keyway-cli ops cancel`.",
+                    "and run `keyway-cli ops watch`, or run `keyway-cli ops cancel`.",
                     (unsigned long long)(kw_clock_ms() - progress->advanced_ms) / 1000,
                     waits != NULL ? waits + strlen(" waits=") : "see `keyway-cli status`");
 }

@@ -605,6 +605,9 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
                            "data directory, but only if the cluster configuration file there still has the ID %s as "
                            "'myself'. Then run `keyway-cli detach --nodes %s` to restore its settings.",
                            address, id, address);
+    if (emptied == RESET_FAILED)
+        kw_report_error("Warning: Make sure that the removed node's process has exited. If it is a former primary that "
+                        "is only frozen or cut off, it could claim its old slots later, which deletes their keys.");
     if (missed > 0)
         kw_report_error("Warning: CLUSTER FORGET did not succeed on %u node%s, so the removed node may reappear. If it "
                         "does, remove it again.",

@@ -274,10 +274,10 @@ FORWARD("zscan", KEYS, KW_TRAIT_CURSOR)
 
 REJECTED("client|import-source", KW_TRAIT_NEWER, "use keyway-cli import to import data")
 REJECTED("cluster", KW_TRAIT_CLUSTER,
-        "use keyway-cli, or run it directly on a Redis node (INFO keyway lists the primaries)")
+        "use keyway-cli, or run it directly on a Redis node")
 REJECTED("cluster|slot-stats", 0, "run it directly on each Redis node (INFO keyway lists the primaries)")
 REJECTED("debug", 0, "run it directly on the Redis node")
-REJECTED("failover", 0, "use keyway-cli failover, or run CLUSTER FAILOVER directly on the replica")
+REJECTED("failover", 0, "use keyway-cli failover, or in proxy-only mode, CLUSTER FAILOVER on the replica")
 REJECTED("himport", KW_TRAIT_STATE | KW_TRAIT_NEWER,
         "it keeps state on the connection, and clients share backend connections. Use HSET instead")
 REJECTED("migrate", 0, "use keyway-cli reshard to migrate slots")

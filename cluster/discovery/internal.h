@@ -137,8 +137,11 @@ void kw_disc_hint_free(struct kw_disc_hint *hint); /* accepts NULL */
 size_t kw_disc_hint_drop_removed(const struct kw_disc_hint *hint, const struct kw_topo_view **views, size_t n);
 
 enum { KW_DISC_HINT_VIEWS = 2 };
-/* Returns the hint as views that must precede the nodes' `views` in a merge. Valid until the next call. */
-void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n,
+/*
+ * Returns the hint as views that must precede the nodes' `views` in a merge. Valid until the next call. With
+ * `is_binding`, they void the claims of replaced primaries.
+ */
+void kw_disc_hint_views(struct kw_disc_hint *hint, bool is_binding, const struct kw_topo_view *const *views, size_t n,
                         const struct kw_topo_view *out[KW_DISC_HINT_VIEWS]);
 
 /* Returns true if the hint has no node in common with `topo`, which must not be NULL. */

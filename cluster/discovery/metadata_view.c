@@ -113,7 +113,7 @@ size_t kw_disc_hint_drop_removed(const struct kw_disc_hint *hint, const struct k
     return n;
 }
 
-void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n,
+void kw_disc_hint_views(struct kw_disc_hint *hint, bool is_binding, const struct kw_topo_view *const *views, size_t n,
                         const struct kw_topo_view *out[KW_DISC_HINT_VIEWS]) {
     bool confirmed = kw_disc_hint_is_confirmed(hint, views, n);
     bool *listed = kw_calloc(hint->node_count + 1, sizeof(*listed));
@@ -128,6 +128,7 @@ void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *co
         bool gone = confirmed && original->slot_count == 0 && !listed[i];
         struct kw_topo_view_node *shown = &hint->source->nodes[i];
         *shown = *original;
+        shown->replaced &= is_binding;
         if (gone) {
             shown->host[0] = '\0';
             shown->port = 0;

@@ -413,7 +413,7 @@ static struct kw_topology *build_topology(struct kw_discovery *d) {
         bool replaced =
             current && kw_disc_hint_is_foreign(d->hint, current) && kw_disc_hint_is_confirmed(d->hint, views, count);
         if (replaced) current = NULL;
-        kw_disc_hint_views(d->hint, views, count, all);
+        kw_disc_hint_views(d->hint, d->opts.follows_hints && !d->hint_is_stale, views, count, all);
         count += KW_DISC_HINT_VIEWS;
         views = all;
     }

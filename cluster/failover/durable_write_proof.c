@@ -1,4 +1,4 @@
-/* Judges which durable writes a replica has. Offsets are comparable only within one history, or replication ID. */
+/* Judges which durable writes a replica has. Offsets are comparable only within one history. */
 #include "cluster/failover/witness.h"
 
 #include <stdlib.h>
@@ -37,10 +37,22 @@ static bool is_witness(const struct kw_failover_node *node, const struct kw_fail
            (primary->restarted && primary->info->aof_offset < 0 && has_reloaded(node));
 }
 
+/*
+ * A primary that takes over again continues its history under a new replication ID. One that restarts within its term
+ * may not, but that empties the in-sync set.
+ */
+static bool share_history(const struct kw_failover_node *one, const struct kw_failover_node *other) {
+    const struct kw_node_info *a = one->info, *b = other->info;
+    if (strcmp(a->replid, b->replid) == 0) return true;
+    if (!a->order.synced_term || a->order.synced_term != b->order.synced_term) return false;
+    return (one->sync == KW_SYNC_IN && other->sync == KW_SYNC_IN) || strcmp(a->replid2, b->replid) == 0 ||
+           strcmp(b->replid2, a->replid) == 0;
+}
+
 bool kw_witness_covers(const struct kw_failover_node *one, const struct kw_failover_node *other) {
     if (one->sync == other->sync && (has_reloaded(one) || has_reloaded(other)))
         return offset_of(one) >= offset_of(other); /* the members share a history */
-    if (strcmp(one->info->replid, other->info->replid) == 0) return one->info->offset >= other->info->offset;
+    if (share_history(one, other)) return one->info->offset >= other->info->offset;
     /* A replica that is still in an earlier history has confirmed nothing to this primary, whatever its offset. */
     if (strcmp(one->info->replid2, other->info->replid) == 0) return true;
     if (strcmp(other->info->replid2, one->info->replid) == 0) return false;

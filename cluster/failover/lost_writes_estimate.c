@@ -14,7 +14,7 @@ static void set_loss(struct kw_loss *loss, enum kw_loss_kind accuracy, long long
 }
 
 static void set_unacknowledged(struct kw_loss *loss, const struct kw_node_info *old) {
-    long long bytes = old->stall_ago_ms ? old->stream_offset - old->stall_offset : 0;
+    long long bytes = old->stall.ago_ms ? old->stream_offset - old->stall.offset : 0;
     if (bytes >= MIN_WRITE_BYTES) loss->unacknowledged = loss->bytes - bytes < MIN_WRITE_BYTES ? loss->bytes : bytes;
 }
 

@@ -75,6 +75,10 @@ static const char *check_membership(const struct kw_failover_input *input, const
         return "its replica has fallen behind, and may lack more than 2 seconds of writes";
     if (!kw_witness_is_valid(info))
         return lead == LEAD_CERTAIN ? NULL : "its in-sync replicas have restarted, and may have lost data";
+    /* Repeated takeovers outdate the recorded history. A full sync, perhaps from a foreign node, clears replid2. */
+    bool has_continued = info->replid2[strspn(info->replid2, "0")] != '\0';
+    if (has_continued && info->order.synced_term && info->order.synced_term == input->nodes[node->primary_index].term)
+        return NULL;
     bool same = node->history == kw_sync_history(info->replid) || node->history == kw_sync_history(info->replid2);
     return same ? NULL : "its replicas have copied another node";
 }

@@ -453,8 +453,9 @@ static bool caught_up(struct kw_failover_next *next, const struct kw_failover_in
 }
 
 /*
- * Returns true if the chosen replica must be abandoned. If an unresponsive one was promoted, the slot map eventually
- * shows it as primary. Otherwise, it can no longer be promoted once any TAKEOVER in its socket has expired.
+ * Returns true if the chosen replica must be abandoned. If an unresponsive one was promoted, its order reaches the slot
+ * map through the nodes that obey it. Otherwise, it can no longer be promoted once any TAKEOVER in its socket has
+ * expired.
  */
 static bool is_lost(const struct kw_failover_input *input, unsigned to) {
     if (input->nodes[to].health != KW_HEALTH_UNRESPONSIVE) return input->nodes[to].health == KW_HEALTH_GONE;
@@ -609,6 +610,7 @@ static void promote(struct kw_failover_next *next, const struct kw_failover_inpu
 
 void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *input) {
     *next = (struct kw_failover_next){.action = KW_DO_NOTHING};
+    if (kw_failover_find_order(next, input)) return;
     if (!input->op) {
         detect(next, input);
         return;

@@ -14,6 +14,7 @@
 struct kw_failover_node {
     const char *id;                  /* borrowed */
     int primary_index;               /* its own index for a primary; -1 if unknown */
+    long long term;                  /* of a primary; see kw_map_node */
     unsigned slots;                  /* number of slots owned */
     bool importing;                  /* it owns none yet, but may have the only copy of migrated keys */
     enum kw_health health;           /* majority vote of the metadata nodes */
@@ -100,6 +101,7 @@ enum kw_failover_action {
     KW_DO_VIEW,           /* query the role, slots and epoch of `node` */
     KW_DO_BUMP,           /* raise the epoch of `node` */
     KW_DO_FINISH,         /* commit the slot map with `node` as primary, and delete the record */
+    KW_DO_ACCEPT_ORDER,   /* commit the slot map with `node` as the primary of `term` */
     KW_DO_CANCEL,         /* delete the record because of `why` */
 };
 
@@ -109,6 +111,8 @@ struct kw_failover_next {
     unsigned wait_ms;
     struct kw_failover_op op;
     const char *why; /* static */
+    long long term;
+    bool is_own_order; /* the running failover has issued it */
 };
 
 void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *input);
@@ -118,6 +122,14 @@ bool kw_failover_allows_loss(long long max_loss_s, long long behind_ms);
 
 /* Returns why no replica could replace the primary at that index now, as a static string, or NULL if one could. */
 const char *kw_failover_check_replicas(const struct kw_failover_input *input, unsigned primary);
+
+/* ---- unrecorded_orders.c */
+
+/*
+ * Returns true, and sets `next` to KW_DO_ACCEPT_ORDER, if a shard obeys an order that the slot map lacks. Unless that
+ * is the running failover's own, the commit must also empty the shard's in-sync set, and end any failover of it.
+ */
+bool kw_failover_find_order(struct kw_failover_next *next, const struct kw_failover_input *input);
 
 /* ---- restarted_primary.c */
 

@@ -53,6 +53,7 @@ struct kw_migration_input {
     bool families_pending;            /* keys of a family are moving, or the target lacks the current families */
     bool target_lacks_module;         /* the target would ignore cross-slot locks */
     bool formats_differ;              /* some transfer's target cannot read its source's DUMP format */
+    const char *hold;                 /* borrowed; why either shard must keep its slots as they are, or NULL */
     bool owned;                       /* the slot map already assigns the window to the target */
     bool failover, target_failover;   /* a failover is running; it is for the target shard */
     unsigned pause_ms;                /* remaining throttle pause for the source (throttle.h) */
@@ -82,7 +83,7 @@ enum kw_migration_action {
 struct kw_migration_next {
     enum kw_migration_action action;
     unsigned wait_ms;
-    const char *why; /* static; reason shown for WAIT or a repeated CONFIRM; may be NULL */
+    const char *why; /* static, or `hold`; reason shown for WAIT or a repeated CONFIRM; may be NULL */
 };
 
 void kw_migration_plan(struct kw_migration_next *next, const struct kw_migration_input *input);

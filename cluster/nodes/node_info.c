@@ -62,10 +62,14 @@ static const struct field fields[] = {
     NUMBER("keyway_lease_tag", lease_tag),
     NUMBER("keyway_lease_confirmed_mask", lease_confirmed),
     NUMBER("keyway_lease_overdue_mask", lease_overdue),
-    NUMBER("keyway_stall_offset", stall_offset),
-    NUMBER("keyway_stall_ago_ms", stall_ago_ms),
+    NUMBER("keyway_stall_offset", stall.offset),
+    NUMBER("keyway_stall_ago_ms", stall.ago_ms),
     NUMBER("keyway_families_serial", families_serial),
     NUMBER("keyway_taken_window", taken_window),
+    NUMBER("keyway_order_term", order.term),
+    NUMBER("keyway_synced_term", order.synced_term),
+    TEXT("keyway_order_primary", order.primary),
+    TEXT("keyway_followed_primary", order.followed),
 };
 
 /* A status that this version does not know counts as expired. */

@@ -23,6 +23,19 @@ enum kw_lease_status {
 
 enum { KW_RUN_ID_LEN = 40 };
 
+/* See module/lease/validity.h. */
+struct kw_node_order {
+    long long term;                   /* 0 if the node has no order */
+    long long synced_term;            /* the latest one whose primary this process has copied, or 0 */
+    char primary[KW_RUN_ID_LEN + 1];  /* a node ID, or "" */
+    char followed[KW_RUN_ID_LEN + 1]; /* the same, from a replica's node table */
+};
+
+/* A primary's last stall, or zeros. See module/lease/stall.c. */
+struct kw_node_stall {
+    long long offset, ago_ms;
+};
+
 struct kw_node_info {
     char run_id[KW_RUN_ID_LEN + 1];
     char replid[KW_RUN_ID_LEN + 1];  /* replication ID that `offset` refers to */
@@ -62,8 +75,9 @@ struct kw_node_info {
     long long lease_stamp;                    /* the time on the lease's clock */
     long long awaits_replicas;                /* 1 if a client, such as a transaction, has just sent WAIT */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
-    long long stall_offset, stall_ago_ms;     /* of its last stall, or 0; see module/lease/stall.c */
-    long long families_serial;                /* identifies the key families that it stores; see module/families.c */
+    struct kw_node_stall stall;
+    long long families_serial; /* identifies the key families that it stores; see module/families.c */
+    struct kw_node_order order;
     long long taken_window; /* the window_id of a completed handover, or 0; see module/migration_guards.c */
 };
 

@@ -85,7 +85,7 @@ static bool parse_address(struct kw_arg field, struct kw_topo_view_node *node) {
 }
 
 struct flags {
-    bool myself, handshake, noaddr, primary, replica, fail, nofailover;
+    bool myself, handshake, noaddr, primary, replica, fail, nofailover, replaced;
     enum kw_sync sync;
 };
 
@@ -100,6 +100,7 @@ static struct flags parse_flags(struct kw_arg field) {
         f.replica = f.replica || kw_arg_equals(flag, "slave") || kw_arg_equals(flag, "replica");
         f.fail = f.fail || kw_arg_equals(flag, "fail");
         f.nofailover = f.nofailover || kw_arg_equals(flag, "nofailover");
+        f.replaced = f.replaced || kw_arg_equals(flag, "replaced");
         for (enum kw_sync sync = KW_SYNC_OUT; sync <= KW_SYNC_IN; sync++) {
             if (kw_arg_equals(flag, kw_sync_name(sync))) f.sync = sync;
         }
@@ -170,6 +171,7 @@ static int parse_line(struct kw_topo_view *view, struct kw_arg *text, bool *seen
     if (node->primary) node->primary_id[0] = '\0';
     node->fail = flags.fail;
     node->nofailover = flags.nofailover;
+    node->replaced = flags.replaced;
     node->sync = flags.sync;
     if (flags.noaddr || node->port == 0) {
         node->host[0] = '\0';

@@ -13,6 +13,7 @@ struct kw_topo_view_node {
     bool primary;
     bool fail;
     bool nofailover;
+    bool replaced;         /* in the view of a slot map: a former primary, whose claims are void */
     bool unusable_address; /* see kw_topo_view_unusable_address() */
     enum kw_sync sync;     /* known only in the view of a slot map */
     uint64_t epoch;

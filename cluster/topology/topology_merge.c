@@ -52,7 +52,7 @@ struct merge_node {
     unsigned listed_by; /* number of other views in use that list it */
     uint16_t group;     /* the parent in a union-find forest */
     int out;            /* index in the topology, or -1 */
-    bool owns;
+    bool owns, replaced;
     uint64_t claim_epoch; /* the highest epoch at which it owns a slot */
 };
 
@@ -95,6 +95,7 @@ static void merge_init(struct merge *m, const struct kw_topo_view *const *views,
         for (unsigned j = 0; j < views[i]->node_count; j++) {
             e->global[j] = lookup(m, views[i]->nodes[j].id, true);
             e->epoch[j] = views[i]->nodes[j].epoch;
+            if (e->global[j] != NONE) m->nodes[e->global[j]].replaced |= views[i]->nodes[j].replaced;
         }
         e->self = e->global[views[i]->self];
         e->used = e->self != NONE;
@@ -214,12 +215,16 @@ static void drop_forgotten(struct merge *m) {
 /*
  * Returns true if the node's own view, at that epoch or later, denies owning the slot. The module unassigns slots whose
  * keys it still has: all of them without a lease, and some during a handover on a managed node. That is not a denial.
+ * A primary that the slot map lists as replaced owns nothing, and neither does its claim count against another node.
  */
-static bool denied(const struct merge_node *node, unsigned slot, uint64_t epoch) {
+static bool denied(const struct merge *m, const struct merge_node *node, unsigned slot, uint64_t epoch) {
     const struct entry *own = node->self_view;
+    if (node->replaced) return true;
     if (!own || !own->used || own->epoch[own->view->self] < epoch) return false;
     int16_t claimant = own->view->owner[slot];
-    if (claimant >= 0) return own->global[claimant] != own->self;
+    if (claimant >= 0)
+        return own->global[claimant] != own->self &&
+               (own->global[claimant] == NONE || !m->nodes[own->global[claimant]].replaced);
     const struct kw_topo_view_node *self = &own->view->nodes[own->view->self];
     return self->slot_count > 0 && !self->nofailover;
 }
@@ -254,7 +259,7 @@ static void weigh_claims(struct merge *m, const struct entry *e) {
         uint16_t node = e->global[claimant], best = m->owner[slot];
         uint64_t epoch = e->epoch[claimant], best_epoch = m->owner_epoch[slot];
         if (node == NONE || (node == best && epoch <= best_epoch) || (best != NONE && epoch < best_epoch)) continue;
-        if (denied(&m->nodes[node], slot, epoch)) continue;
+        if (denied(m, &m->nodes[node], slot, epoch)) continue;
         if (best == NONE || epoch > best_epoch || wins_tie(m, slot, node, best, epoch)) {
             m->owner[slot] = node;
             m->owner_epoch[slot] = epoch;
@@ -289,7 +294,7 @@ static void keep_newer_owners(struct merge *m, const struct kw_topology *current
         uint16_t node = lookup(m, owner->id, false);
         if (node == NONE || node == m->owner[slot]) continue;
         if (m->owner[slot] != NONE && m->owner_epoch[slot] >= owner->config_epoch) continue;
-        if (denied(&m->nodes[node], slot, owner->config_epoch)) continue;
+        if (denied(m, &m->nodes[node], slot, owner->config_epoch)) continue;
         m->owner[slot] = node;
         m->owner_epoch[slot] = owner->config_epoch;
     }

@@ -30,7 +30,7 @@ lua_script(LINE database/sizes)
 lua_script(LINE failover/bump_epoch)
 lua_script(LINE failover/reconnect)
 lua_script(LINE failover/rejoin)
-lua_script(LINE failover/replicate)
+lua_script(LINE failover/reclaim)
 lua_script(LINE failover/takeover)
 
 lua_script(LINE fence/check)

@@ -78,6 +78,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
         nodes[i] = (struct kw_failover_node){
             .id = map->nodes[i].id,
             .primary_index = map->nodes[i].primary_index,
+            .term = map->nodes[i].term,
             .slots = node_state->slots,
             .importing = is_importing_first_slots(failover, i),
             .health = excused ? KW_HEALTH_UNKNOWN : node_state->health,
@@ -129,6 +130,10 @@ static void review_restarts(struct kw_failover *failover, const struct kw_failov
 
 const char *kw_failover_keep_primary(struct kw_failover *failover, const char *id) {
     int index = kw_map_find(failover->map, id);
+    if (index >= 0 && kw_maintenance_has_problem(failover->maintenance, id, KW_PROBLEM_SLOTS)) {
+        failover->node_states[index].accepts_empty_slots = true;
+        return NULL;
+    }
     if (index < 0 || !kw_failover_has_restarted(failover, (unsigned)index)) return "the node is already the primary";
     if (failover->op_version && strcmp(failover->op.from, id) == 0) return "another failover is in progress";
     failover->node_states[index].forced = true;
@@ -162,6 +167,7 @@ static void execute_step(struct kw_failover *failover, const struct kw_failover_
         break;
     case KW_DO_RECORD: failover->busy = kw_failover_record_op(failover, &next->op); break;
     case KW_DO_FINISH: failover->busy = kw_failover_finish(failover, next->node); break;
+    case KW_DO_ACCEPT_ORDER: failover->busy = kw_failover_accept_order(failover, next); break;
     case KW_DO_CANCEL:
         failover->cancel_reason = next->why;
         failover->busy = kw_failover_record_op(failover, NULL);
@@ -249,6 +255,7 @@ const char *kw_failover_forecast(const struct kw_failover *failover, const char 
     struct kw_node_info *infos = kw_calloc(capacity, sizeof(*infos));
     struct kw_failover_input shard = {
         .nodes = nodes, .count = 1, .durable = kw_durability_weakest(kw_failover_state(failover))};
+    nodes[0].term = map->nodes[primary].term;
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->nodes[i].primary_index != primary || (int)i == primary) continue;
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);

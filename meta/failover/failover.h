@@ -18,6 +18,7 @@ struct kw_failover;
 struct kw_maintenance;
 struct kw_meta_state;
 struct kw_raft_node;
+struct kw_topology;
 
 struct kw_failover_options {
     struct kw_raft_node *raft_node;          /* borrowed */
@@ -25,6 +26,8 @@ struct kw_failover_options {
     const struct kw_control_link_auth *auth; /* for the Redis nodes; borrowed */
     /* Returns true once all proxies have stopped using the primary that the operation with this version replaces. */
     bool (*fenced)(void *ctx, uint64_t version);
+    /* Returns kw_observer_topology(). With `refreshes`, the nodes are also polled again soon. */
+    const struct kw_topology *(*observe)(void *ctx, bool refreshes);
     void *ctx;
 };
 

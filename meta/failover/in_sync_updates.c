@@ -6,6 +6,8 @@
  * joins in the opposite order. A grant follows a quorum read, and is void if the node has had another one since the
  * INFO that preceded that read. A deposed leader therefore cannot free a primary from its members. An extension
  * follows such a read too, and counts from the time of that INFO.
+ *
+ * Each grant carries the order for the node's shard: the term and the primary that the map records.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -19,10 +21,12 @@
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 #include "meta/failover/internal.h"
+#include "meta/failover/migration_handover.h"
 #include "meta/state/operations.h"
 
 enum { LAGGING_POLL_MS = 25 }; /* for the primary's offset, while transactions wait for extensions */
-enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, NUMBER_SIZE = 24, GRANT_ARGS = 5 };
+enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, NUMBER_SIZE = 24, GRANT_ARGS = 8, PREPARE_ARGS = 4 };
+enum { PEERS_MAX = 64 }; /* as in module/lease/orders.h */
 
 /* The replicas of every primary, as linked lists of indexes into the map. -1 ends a list. */
 struct shards {
@@ -69,56 +73,105 @@ static bool wants_lease(const struct kw_failover *failover, const struct shards 
            !failover->node_states[primary].delegated;
 }
 
+/* A node that is not managed reports the other role than the map, as after KW.LEASE OFF and CLUSTER FAILOVER. */
+static bool is_bypassed(const struct kw_failover *failover, const struct shards *shards, int primary) {
+    const struct kw_probe *own = informed_probe(failover, primary);
+    if (own && own->health == KW_HEALTH_UP && !kw_node_info_is_fenced(&own->info))
+        return kw_node_info_is_replica(&own->info) && !own->info.order.term;
+    for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
+        const struct kw_probe *probe = informed_probe(failover, i);
+        if (probe && !failover->map->nodes[i].replaced && probe->info.has_module && probe->info.lease == KW_LEASE_OFF &&
+            !probe->info.loading && !kw_node_info_is_replica(&probe->info))
+            return true;
+    }
+    return false;
+}
+
+/* A shard that has given away all of its slots needs no order, and the servers may merge it into another one. */
+static bool wants_order(const struct kw_failover *failover, const struct shards *shards, int primary) {
+    return wants_lease(failover, shards, primary) && !is_bypassed(failover, shards, primary) &&
+           (failover->node_states[primary].slots > 0 || kw_handover_is_target(kw_failover_state(failover), primary));
+}
+
 /* ---- grants */
 
 struct grant {
-    const char *argv[GRANT_ARGS + KW_SYNC_MEMBERS_MAX];
-    int argc;
-    uint32_t tag; /* identifies the members and the epoch; never 0 */
+    const char *argv[GRANT_ARGS + PEERS_MAX];
+    int argc, members;
+    uint32_t tag; /* identifies the peers, the members and the epoch; never 0 */
     bool joining; /* a member has started to join since this leader's last grant */
 };
+
+/* Appends the replicas of `primary` other than `except`. The members come first. */
+static void add_peers(struct grant *grant, const struct kw_map *map, const struct shards *shards, int primary,
+                      int except) {
+    for (int i = shards->first[primary]; i >= 0 && grant->members < KW_SYNC_MEMBERS_MAX; i = shards->next[i]) {
+        if (i == except || map->nodes[i].sync == KW_SYNC_OUT) continue;
+        grant->argv[grant->argc++] = map->nodes[i].id;
+        grant->members++;
+    }
+    for (int i = shards->first[primary]; i >= 0 && grant->argc < PEERS_MAX; i = shards->next[i]) {
+        if (i != except && map->nodes[i].sync == KW_SYNC_OUT) grant->argv[grant->argc++] = map->nodes[i].id;
+    }
+}
 
 static struct grant describe_grant(const struct kw_failover *failover, const struct shards *shards, int index) {
     const struct kw_map_node *nodes = failover->map->nodes;
     struct grant grant = {.argv = {KW_LEASE_COMMAND, "GRANT"}, .argc = GRANT_ARGS};
-    grant.tag = kw_fnv1a_step(KW_FNV1A_INIT, (uint32_t)nodes[index].config_epoch);
-    for (int i = shards->first[index]; i >= 0 && grant.argc < (int)KW_ARRAY_LEN(grant.argv); i = shards->next[i]) {
+    add_peers(&grant, failover->map, shards, index, -1);
+    grant.tag =
+        kw_fnv1a_step(kw_fnv1a_step(KW_FNV1A_INIT, (uint32_t)nodes[index].config_epoch), (uint32_t)grant.members);
+    for (int i = GRANT_ARGS; i < grant.argc; i++) grant.tag = kw_fnv1a_text(grant.tag, grant.argv[i]);
+    grant.tag |= 1;
+    for (int i = shards->first[index]; i >= 0; i = shards->next[i]) {
         const struct kw_sync_watch *watch = &failover->node_states[i].watch;
-        if (nodes[i].sync == KW_SYNC_OUT) continue;
-        grant.argv[grant.argc++] = nodes[i].id;
-        grant.tag = kw_fnv1a_text(grant.tag, nodes[i].id);
         grant.joining |= nodes[i].sync == KW_SYNC_JOINING && watch->since_ms > failover->node_states[index].granted_ms;
     }
-    grant.tag |= 1;
     return grant;
 }
 
-enum lease_change { LEASE_KEEP, LEASE_GRANT, LEASE_EXTEND, LEASE_OFF };
+enum lease_change { LEASE_KEEP, LEASE_GRANT, LEASE_EXTEND, LEASE_OFF, LEASE_TAKE_OVER };
 
 static bool may_extend(const struct kw_map *map, const struct kw_lease_extension *extension) {
     int member = extension->member[0] ? kw_map_find(map, extension->member) : -1;
     return member >= 0 && map->nodes[member].owed_offset >= extension->owed_offset;
 }
 
-/* A replica needs a grant only to enable the rule. A replaced primary gets none, so it stays fenced. */
+/* Returns true if a node that the map lists as a replica has demoted the primary, against that primary's order. */
+static bool is_demoted(const struct kw_map *map, const struct kw_map_node *primary, const struct kw_node_info *info) {
+    int followed = kw_map_find(map, info->order.followed);
+    return followed >= 0 && !map->nodes[followed].primary && strcmp(info->order.primary, primary->id) == 0 &&
+           !info->loading;
+}
+
+/* A replica needs a grant only for its order, or to enable the rule. A replaced primary stays fenced. */
 static enum lease_change find_change(const struct kw_failover *failover, const struct shards *shards, int index) {
     const struct kw_probe *probe = informed_probe(failover, index);
     const struct kw_map_node *node = &failover->map->nodes[index];
     if (!probe || !probe->info.has_module || node->primary_index < 0 ||
-        is_failing_over(failover, node->primary_index) || !kw_maintenance_may_manage(failover->maintenance, node->id))
+        !kw_maintenance_may_manage(failover->maintenance, node->id))
         return LEASE_KEEP;
     const struct kw_node_info *info = &probe->info;
+    long long term = failover->map->nodes[node->primary_index].term;
+    if (term && info->order.term > term) return LEASE_KEEP; /* until the planner has recorded that order */
+    /* The chosen replica may need its order before it can end the old primary's lease. */
+    if (!node->primary && info->order.term && info->order.term != term) return LEASE_GRANT;
+    if (is_failing_over(failover, node->primary_index) ||
+        (term != 0) != wants_order(failover, shards, node->primary_index))
+        return LEASE_KEEP;
+    if (node->primary && term && is_demoted(failover->map, node, info)) return LEASE_TAKE_OVER;
     if (node->primary == kw_node_info_is_replica(info)) return LEASE_KEEP;
     /* Even with the lease turned off, a restarted primary is first compared with its replicas. */
     const struct kw_failover_node_state *node_state = &failover->node_states[index];
-    if (info->lease == KW_LEASE_WAITING && !node_state->kept && !node_state->delegated && kw_failover_enabled(failover))
+    if (node->primary && info->lease == KW_LEASE_WAITING && !node_state->kept && !node_state->delegated &&
+        kw_failover_enabled(failover))
         return LEASE_KEEP;
     if (!wants_lease(failover, shards, node->primary_index))
         return info->lease == KW_LEASE_OFF ? LEASE_KEEP : LEASE_OFF;
-    if (!node->primary) return info->lease == KW_LEASE_OFF ? LEASE_GRANT : LEASE_KEEP;
+    if (!node->primary) return info->lease == KW_LEASE_OFF || info->order.term != term ? LEASE_GRANT : LEASE_KEEP;
     struct grant grant = describe_grant(failover, shards, index);
-    if (info->lease == KW_LEASE_WAITING) return grant.argc == GRANT_ARGS ? LEASE_GRANT : LEASE_KEEP;
-    if (info->lease_tag != grant.tag || grant.joining) return LEASE_GRANT;
+    if (info->lease == KW_LEASE_WAITING) return grant.members == 0 ? LEASE_GRANT : LEASE_KEEP;
+    if (info->lease_tag != grant.tag || info->order.term != term || grant.joining) return LEASE_GRANT;
     return may_extend(failover->map, &node_state->extension) ? LEASE_EXTEND : LEASE_KEEP;
 }
 
@@ -161,15 +214,24 @@ static void change_lease(struct kw_failover *failover, const struct shards *shar
     enum lease_change change = find_change(failover, shards, index);
     if (change == LEASE_KEEP) return;
     struct grant grant = describe_grant(failover, shards, index);
-    char numbers[3][NUMBER_SIZE];
-    const unsigned long long values[] = {node_state->serial, grant.tag, node->config_epoch};
+    const struct kw_map_node *primary = &failover->map->nodes[node->primary_index];
+    const long long values[] = {(long long)node_state->serial, grant.tag, (long long)node->config_epoch, primary->term};
+    char numbers[KW_ARRAY_LEN(values)][NUMBER_SIZE], members[NUMBER_SIZE];
     for (size_t i = 0; i < KW_ARRAY_LEN(values); i++) {
-        snprintf(numbers[i], sizeof(numbers[i]), "%llu", values[i]);
+        snprintf(numbers[i], sizeof(numbers[i]), "%lld", values[i]);
         grant.argv[2 + i] = numbers[i];
     }
+    snprintf(members, sizeof(members), "%d", grant.members);
+    grant.argv[GRANT_ARGS - 2] = primary->id;
+    grant.argv[GRANT_ARGS - 1] = members;
     if (change == LEASE_OFF) grant = (struct grant){.argv = {KW_LEASE_COMMAND, "OFF"}, .argc = 2};
     if (change == LEASE_EXTEND) {
         send_extension(failover, node->id, &node_state->extension);
+        return;
+    }
+    if (change == LEASE_TAKE_OVER) {
+        kw_failover_restore_primary(failover, node);
+        node_state->grant_retry_ms = kw_clock_ms() + GRANT_RETRY_MS;
         return;
     }
     struct request *request = kw_calloc(1, sizeof(*request));
@@ -208,18 +270,36 @@ static void review_leases(struct kw_failover *failover, const struct shards *sha
     failover->task.refs++;
 }
 
+/* A successor without the module cannot pass its order on, so the old primary would take over again. */
+static void order_step_down(const struct kw_failover *failover, int primary) {
+    const struct kw_probe *probe = informed_probe(failover, primary);
+    char serial[NUMBER_SIZE], term[NUMBER_SIZE];
+    const char *argv[GRANT_ARGS] = {KW_LEASE_COMMAND, "GRANT", serial, "0", "0", term, failover->op.to, "0"};
+    if (!probe || !failover->map->nodes[primary].term) return;
+    snprintf(serial, sizeof(serial), "%lld", probe->info.lease_serial);
+    snprintf(term, sizeof(term), "%lld", failover->map->nodes[primary].term + 1);
+    (void)kw_failover_command(failover, probe->id, NULL, NULL, GRANT_ARGS, argv);
+}
+
 void kw_failover_prepare_lease(const struct kw_failover *failover) {
     const struct kw_map *map = failover->map;
-    const char *argv[3 + KW_SYNC_MEMBERS_MAX] = {KW_LEASE_COMMAND, "PREPARE", failover->op.from};
     const struct kw_probe *probe = kw_failover_probe(failover, failover->op.to);
-    int argc = 3, from = kw_map_find(map, failover->op.from);
-    if (!probe || probe->info.lease == KW_LEASE_OFF) return;
-    for (unsigned i = 0; i < map->node_count && argc < (int)KW_ARRAY_LEN(argv); i++) {
-        const struct kw_map_node *node = &map->nodes[i];
-        if (node->primary_index == from && node->sync != KW_SYNC_OUT && strcmp(node->id, probe->id) != 0)
-            argv[argc++] = node->id;
+    int from = kw_map_find(map, failover->op.from);
+    if (!probe || from < 0 || !map->nodes[from].primary) return;
+    if (probe->info.lease == KW_LEASE_OFF) {
+        order_step_down(failover, from);
+        return;
     }
-    (void)kw_failover_command(failover, probe->id, NULL, NULL, argc, argv); /* the promotion would fail as well */
+    char term[NUMBER_SIZE], members[NUMBER_SIZE];
+    struct grant grant = {
+        {KW_LEASE_COMMAND, "PREPARE", term, members, failover->op.from}, PREPARE_ARGS + 1, .members = 0};
+    struct shards shards = list_shards(map);
+    add_peers(&grant, map, &shards, from, kw_map_find(map, probe->id));
+    kw_free(shards.first);
+    snprintf(term, sizeof(term), "%lld", map->nodes[from].term ? map->nodes[from].term + 1 : 0);
+    snprintf(members, sizeof(members), "%d", grant.members + 1);
+    (void)kw_failover_command(failover, probe->id, NULL, NULL, grant.argc,
+                              grant.argv); /* the promotion would fail too */
 }
 
 /* ---- the set */
@@ -290,7 +370,7 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
     bool current = probe->info.lease_tag == grant.tag;
     bool pending = wants_lease(failover, shards, primary) &&
                    !kw_maintenance_has_problem(failover->maintenance, probe->id, KW_PROBLEM_LEASE);
-    int members = grant.argc - GRANT_ARGS;
+    int members = grant.members;
     for (int i = shards->first[primary], nth = 0; i >= 0; i = shards->next[i]) {
         const struct kw_map_node *node = &failover->map->nodes[i];
         const struct kw_probe *replica = informed_probe(failover, i);
@@ -331,6 +411,25 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
     }
 }
 
+/*
+ * Starts or ends the shard's orders, and notes which replaced primaries have rejoined. The first term is the Unix time
+ * in milliseconds, so that it is later than any order that an absent node has kept from an earlier attachment.
+ */
+static void review_order(const struct kw_failover *failover, const struct shards *shards, int primary,
+                         struct kw_map **fresh) {
+    const struct kw_map_node *node = &failover->map->nodes[primary];
+    if (is_failing_over(failover, primary)) return;
+    if ((node->term != 0) != wants_order(failover, shards, primary) &&
+        (node->term || informed_probe(failover, primary)))
+        edit(failover, fresh, primary)->term = node->term ? 0 : (long long)(kw_clock_wall_us() / 1000);
+    for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
+        const struct kw_probe *probe = failover->map->nodes[i].replaced ? informed_probe(failover, i) : NULL;
+        if (!probe || !kw_node_info_is_replica(&probe->info) || failover->node_states[i].disputed_ms) continue;
+        bool obeys = probe->info.order.term == node->term && strcmp(probe->info.order.followed, node->id) == 0;
+        if (obeys || !node->term || !probe->info.has_module) edit(failover, fresh, i)->replaced = false;
+    }
+}
+
 static void on_saved(void *ctx, int code KW_UNUSED, const struct kw_record_result *result KW_UNUSED) {
     struct kw_failover *failover = ctx;
     KW_ASSERT(failover->saving_sets);
@@ -342,6 +441,7 @@ static void review_sets(struct kw_failover *failover, const struct shards *shard
     struct kw_map *fresh = NULL;
     struct kw_str bytes = {0};
     for (int i = 0; i < (int)failover->map->node_count && !failover->saving_sets; i++) {
+        if (failover->map->nodes[i].primary) review_order(failover, shards, i, &fresh);
         if (shards->first[i] >= 0) review_shard(failover, shards, i, &fresh);
     }
     if (!fresh) return;
@@ -368,7 +468,8 @@ void kw_failover_poll_replication(struct kw_failover *failover) {
         const struct kw_probe *primary = kw_failover_probe_at(failover, (unsigned)node->primary_index);
         if (!primary) continue;
         kw_failover_query(failover, primary->id);
-        if (node->sync != KW_SYNC_IN || node->owed_offset || primary->info.lease != KW_LEASE_HELD)
+        if (node->sync != KW_SYNC_IN || node->owed_offset || primary->info.lease != KW_LEASE_HELD ||
+            is_failing_over(failover, node->primary_index))
             kw_failover_query(failover, node->id);
     }
 }

@@ -53,10 +53,13 @@ struct kw_failover_node_state {
     char kept_run_id[KW_RUN_ID_LEN + 1]; /* the process for which that was decided */
     bool forced;                         /* an operator has decided that */
     unsigned slots;                      /* number of slots that it owns in the map */
-    uint64_t detached_ms;                /* when it stopped following its successor; 0 if it follows or has none */
+    uint64_t detached_ms;                /* since when a replica has reported the primary role; or 0 */
+    uint64_t disputed_ms;                /* since when the nodes have listed slots under this replica; or 0 */
     uint64_t reconnect_ms;               /* when a replica was last told to check its primary's address */
-    char successor[KW_TOPO_ID_LEN + 1];  /* of a replaced primary, until it has synced from that shard, or "" */
-    bool delegated;                      /* failover of its shard is left to Redis Cluster (failover/access.c) */
+    bool has_its_slots;                  /* this leader has verified that, since any claim that it knows of */
+    uint64_t reclaim_ms;                 /* when it last tried to */
+    bool accepts_empty_slots; /* an operator lets this primary take back slots whose keys a stale claim has deleted */
+    bool delegated;           /* failover of its shard is left to Redis Cluster (failover/access.c) */
 };
 
 struct kw_failover {
@@ -138,8 +141,10 @@ bool kw_failover_has_restarted(const struct kw_failover *failover, unsigned inde
 
 /* ---- Redis nodes */
 
-/* Turns replaced primaries that have returned into replicas (rejoin_old_primary.c). */
-void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now);
+/* Returns the nodes to the roles and slots that the map records (restore_roles.c). */
+void kw_failover_restore_roles(struct kw_failover *failover, uint64_t now);
+/* Promotes a primary again that gossip has demoted. A quorum must have just confirmed the map. */
+void kw_failover_restore_primary(struct kw_failover *failover, const struct kw_map_node *node);
 /* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe
  * (replica_rebuild.c). */
 void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, uint64_t now);
@@ -153,8 +158,8 @@ void kw_failover_poll_replication(struct kw_failover *failover);
 /* Commits the changes to the sets, and brings the nodes' leases up to date. Leader only. */
 void kw_failover_review_in_sync(struct kw_failover *failover);
 /*
- * Tells the chosen replica on whom its lease will depend. That includes the old primary, so a promotion that the leader
- * never records ends by itself. Call it just before the promotion.
+ * Gives the chosen replica its term, and the members of its lease. That includes the old primary, so a promotion that
+ * the leader never records ends by itself. Call it just before the promotion.
  */
 void kw_failover_prepare_lease(const struct kw_failover *failover);
 
@@ -191,6 +196,17 @@ int kw_failover_transition(struct kw_failover *failover, const struct kw_failove
 bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failover_op *op);
 /* Commits the map in which node `to` is the primary, and deletes the operation. */
 bool kw_failover_finish(struct kw_failover *failover, unsigned to);
+/* Commits the planner's KW_DO_ACCEPT_ORDER. */
+bool kw_failover_accept_order(struct kw_failover *failover, const struct kw_failover_next *next);
+/*
+ * Promotes node `id`. An integer reply is the number of slots that it had missed. The script does nothing if it arrives
+ * after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as kw_prober_command()
+ * does.
+ */
+int kw_failover_send_takeover(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
+                              void *ctx);
+/* Appends the IDs, each after a comma, of the nodes whose claims take no slot from that primary's shard. */
+void kw_failover_print_outranked(struct kw_str *out, const struct kw_map *map, int shard);
 /* Sends the command of that action to node `id`. */
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
 /* Sends TAKEOVER after a quorum has confirmed that this node is the leader. */

@@ -165,7 +165,7 @@ static void on_info(void *ctx, const redisReply *reply) {
     if (item->finished || item->preserving || !reply) return;
     if (reply->type != REDIS_REPLY_STRING || !kw_node_info_parse(&peer->info, reply->str, reply->len)) return;
     /* A node that resumed before the failover was complete may have replied on connections that were still open. */
-    if ((uint64_t)peer->info.stall_ago_ms > kw_clock_ms() - item->replaced_ms) peer->info.stall_ago_ms = 0;
+    if ((uint64_t)peer->info.stall.ago_ms > kw_clock_ms() - item->replaced_ms) peer->info.stall.ago_ms = 0;
     evaluate(item);
     if (!item->finished && !item->preserving && peer == &item->old) {
         uv_update_time(item->lost->loop);

@@ -37,7 +37,6 @@ static void on_op_ended(struct kw_failover *failover) {
         failover->ended_ms = kw_clock_ms();
         kw_log(KW_LOG_WARNING, "failover: Promoted %s to replace %s.", kw_failover_node_name(&failover->map->nodes[to]),
                kw_failover_node_name(&failover->map->nodes[from]));
-        memcpy(failover->node_states[from].successor, failover->op.to, sizeof(failover->op.to));
         track_lost_writes(failover, from, to);
     } else {
         kw_str_append_text(&why, failover->cancel_reason ? failover->cancel_reason : "another leader canceled it");

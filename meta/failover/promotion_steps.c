@@ -18,6 +18,8 @@ static void on_recorded(void *ctx, int code, const struct kw_record_result *resu
     struct kw_failover *failover = ctx;
     if (!code && result) code = result->code;
     if (code) kw_log(KW_LOG_NOTICE, "failover: Cannot record a step: %s.", kw_error_text(code));
+    if (failover->step.action == KW_DO_ACCEPT_ORDER)
+        failover->ended_ms = kw_clock_ms(); /* earlier INFO has old roles */
     kw_failover_step_done(failover, code == 0);
     kw_task_unref(&failover->task);
 }
@@ -26,7 +28,7 @@ int kw_failover_transition(struct kw_failover *failover, const struct kw_failove
                            const struct kw_failover_op *after, const struct kw_map *map, kw_raft_node_done *done,
                            void *ctx) {
     KW_ASSERT(kw_failover_op_may_follow(before, after));
-    KW_ASSERT(!map || (!after && before->step == KW_FAILOVER_PROMOTE));
+    KW_ASSERT(!map || before);
     struct kw_str text = {0};
     if (after) kw_failover_op_print(&text, after);
     uint64_t expect = before ? failover->op_version : KW_EXPECT_ABSENT;
@@ -36,9 +38,39 @@ int kw_failover_transition(struct kw_failover *failover, const struct kw_failove
     return err;
 }
 
+/* A replica that is given up may have been promoted all the same, so a later term must void its order. */
 bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failover_op *op) {
     const struct kw_failover_op *before = failover->op_version ? &failover->op : NULL;
-    return kw_failover_transition(failover, before, op, NULL, on_recorded, failover) == 0;
+    const struct kw_map *map = failover->map;
+    bool gives_up = before && before->step == KW_FAILOVER_PROMOTE && (!op || strcmp(op->to, before->to) != 0);
+    int to = gives_up ? kw_map_find(map, before->to) : -1, primary = to < 0 ? -1 : map->nodes[to].primary_index;
+    struct kw_map *fresh =
+        primary >= 0 && primary != to && map->nodes[primary].term ? kw_map_abandon(map, (unsigned)to) : NULL;
+    bool sent = kw_failover_transition(failover, before, op, fresh, on_recorded, failover) == 0;
+    kw_map_unref(fresh);
+    return sent;
+}
+
+/* The observer adds the new primary's epoch. */
+bool kw_failover_accept_order(struct kw_failover *failover, const struct kw_failover_next *next) {
+    const struct kw_map *map = failover->map;
+    int from = map->nodes[next->node].primary_index;
+    struct kw_map *fresh = kw_map_promote(map, from, next->node, map->nodes[from].config_epoch, false);
+    struct kw_str bytes = {0};
+    fresh->nodes[next->node].term = next->term;
+    for (unsigned i = 0; i < fresh->node_count && !next->is_own_order; i++) {
+        if (fresh->nodes[i].primary_index == (int)next->node) kw_map_node_forget_sync(&fresh->nodes[i]);
+    }
+    kw_log(KW_LOG_WARNING, "failover: Recording %s as the primary, because its shard already obeys that order.",
+           kw_failover_node_name(&map->nodes[next->node]));
+    struct kw_record record = kw_record_map(&bytes, fresh, map->version);
+    bool ends_op = failover->op_version && !next->is_own_order && kw_handover_primary(map, failover->op.from) == from;
+    if (ends_op) failover->cancel_reason = "the shard has a later order";
+    int err = ends_op ? kw_failover_transition(failover, &failover->op, NULL, fresh, on_recorded, failover)
+                      : kw_task_submit(&failover->task, &record, NULL, 0, on_recorded, failover);
+    kw_str_deinit(&bytes);
+    kw_map_unref(fresh);
+    return err == 0;
 }
 
 /* If the map has changed in the meantime, nothing is committed and the step is repeated. */
@@ -112,15 +144,21 @@ static void on_reply(void *ctx, const redisReply *reply) {
  * Promotes a replica. One script on that node applies all related changes atomically.
  *
  * The replica claims the slots that it believes its primary had, but the map is more accurate after a recent migration.
- * The script adds the slots that the replica missed, unless another node has claimed them since the map was written. It
- * drops those that another shard owns or is claiming. Otherwise the new primary would win them with its higher epoch,
- * and the other shard would delete their keys.
+ * The script adds the slots that the replica missed, unless another shard has claimed them since the map was written.
+ * It drops those that another shard owns or is claiming. Otherwise the new primary would win them with its higher
+ * epoch, and the other shard would delete their keys.
  *
  * Some keys of migrating slots are already on the target. The new primary redirects clients there for missing keys, so
  * that they are not recreated.
  *
  * A replica cannot run SETSLOT, so the script uses DELSLOTS to drop slots.
  */
+
+void kw_failover_print_outranked(struct kw_str *out, const struct kw_map *map, int shard) {
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (map->nodes[i].primary_index == shard || map->nodes[i].replaced) kw_str_printf(out, ",%s", map->nodes[i].id);
+    }
+}
 
 static void print_expected(struct kw_str *out, const struct kw_map *map, int shard,
                            const struct kw_slot_set *uncertain) {
@@ -134,27 +172,25 @@ static void print_expected(struct kw_str *out, const struct kw_map *map, int sha
     kw_slot_set_print(out, &slots);
     kw_str_append_text(out, " ,");
     kw_slot_set_print(out, &others);
+    kw_str_append_text(out, " ");
+    kw_failover_print_outranked(out, map, shard);
 }
 
-/*
- * Promotes `replica`. An integer reply is the number of slots that the replica had missed. The script does nothing if
- * it arrives after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as
- * kw_prober_command() does.
- */
-static int send_takeover(struct kw_prober *prober, const char *replica, const struct kw_meta_state *state,
-                         kw_control_link_reply_fn *fn, void *ctx) {
-    const struct kw_probe *probe = kw_prober_find(prober, replica);
+int kw_failover_send_takeover(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
+                              void *ctx) {
+    const struct kw_probe *probe = kw_failover_probe(failover, id);
+    const struct kw_meta_state *state = kw_failover_state(failover);
     const struct kw_map *map = kw_meta_state_map(state);
     struct kw_str window = {0}, expected = {0};
     struct kw_slot_set uncertain = {0};
     char expiry[24];
     if (!probe) return KW_EUNREACHABLE;
     snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
-    kw_handover_print(&window, &uncertain, state, replica, probe->info.valkey[0] != '\0');
-    print_expected(&expected, map, kw_handover_primary(map, replica), &uncertain);
+    kw_handover_print(&window, &uncertain, state, id, probe->info.valkey[0] != '\0');
+    print_expected(&expected, map, kw_handover_primary(map, id), &uncertain);
     const char *argv[] = {"EVAL",       kw_lua_failover_takeover, "0", expiry, probe->info.run_id, window.data,
                           expected.data};
-    int err = kw_prober_command(prober, replica, fn, ctx, KW_ARRAY_LEN(argv), argv, NULL);
+    int err = kw_failover_command(failover, id, fn, ctx, KW_ARRAY_LEN(argv), argv);
     kw_str_deinit(&window);
     kw_str_deinit(&expected);
     return err;
@@ -190,7 +226,7 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     }
     if (action == KW_DO_TAKEOVER) {
         kw_failover_prepare_lease(failover);
-        return send_takeover(failover->prober, id, kw_failover_state(failover), on_reply, failover) == 0;
+        return kw_failover_send_takeover(failover, id, on_reply, failover) == 0;
     }
     KW_ASSERT(action == KW_DO_PAUSE || action == KW_DO_RESUME || action == KW_DO_VIEW);
     const char **argv = action == KW_DO_PAUSE ? pause : action == KW_DO_RESUME ? resume : view;

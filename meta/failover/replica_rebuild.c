@@ -59,7 +59,7 @@ struct attempt {
 static void on_reply(void *ctx, const redisReply *reply) {
     struct attempt *attempt = ctx;
     const char *why = !reply || reply->type != REDIS_REPLY_ERROR ? "it did not respond" : reply->str;
-    if (strstr(why, "not an integer")) why = NULL;
+    if (strstr(why, "not an integer") || strstr(why, "pending output")) why = NULL;
     if (attempt->done) {
         attempt->done(attempt->ctx, why);
     } else if (why) {

@@ -71,7 +71,7 @@ static void on_task_timer(uv_timer_t *timer) {
         kw_failover_mark_delegated(failover);
         kw_maintenance_tick(failover->maintenance);
         kw_failover_report_stuck_step(failover);
-        kw_failover_rejoin_nodes(failover, kw_clock_ms());
+        kw_failover_restore_roles(failover, kw_clock_ms());
         kw_failover_evaluate(failover);
         kw_failover_review_in_sync(failover);
     } else {

@@ -110,7 +110,7 @@ static const char *failover_message(const struct kw_event *event) {
     case KW_FAILOVER_FORCED:
         return started ? "Started a forced failover of shard %n, whose primary is %s."
                        : "Promoted %s in shard %n to replace %b in a forced failover.";
-    default: return "%s replaced %b as the primary of shard %n. Keyway did not start this failover.";
+    default: return "%s replaced %b as the primary of shard %n. The metadata service did not start this failover.";
     }
 }
 

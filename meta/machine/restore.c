@@ -149,11 +149,7 @@ static void activate_backup(struct kw_meta_state *state, struct kw_meta_state *b
     /* The map was just loaded, so it has no other references. */
     if (backup->map->version > 0) backup->map->version = skip_lost_versions(backup->map->version, floor);
     /* A replica may have left its in-sync set after the backup. */
-    for (unsigned i = 0; i < backup->map->node_count; i++) {
-        backup->map->nodes[i].sync = KW_SYNC_OUT;
-        backup->map->nodes[i].history = backup->map->nodes[i].left_ms = 0;
-        backup->map->nodes[i].owed_offset = 0;
-    }
+    for (unsigned i = 0; i < backup->map->node_count; i++) kw_map_node_forget_sync(&backup->map->nodes[i]);
     backup->touched = true;
     kw_meta_drop_parts(backup);
     merge_requests(backup, state);

@@ -25,6 +25,7 @@ enum kw_node_problem {
     KW_PROBLEM_SCRIPTS,
     KW_PROBLEM_LEASE,
     KW_PROBLEM_REJOIN,
+    KW_PROBLEM_SLOTS,
     KW_PROBLEM_WRITES, /* the only kind that makes the cluster degraded */
     KW_PROBLEM_KINDS,
 };

@@ -23,6 +23,9 @@ static const struct {
          "'cluster-username' user to run KW.LEASE, and check that the node can write to its data directory."},
     [KW_PROBLEM_REJOIN] = {"cannot rejoin its shard as a replica",
                            "The shard has one less replica. Fix the error, or replace the node."},
+    [KW_PROBLEM_SLOTS] =
+        {"cannot take back slots that a former primary has claimed",
+         "They are unavailable. See 'A former primary has claimed slots' in docs/operate/troubleshooting.md."},
     [KW_PROBLEM_WRITES] = {"rejects writes", NULL},
 };
 

@@ -84,10 +84,11 @@ struct kw_migration {
     unsigned measure_cursor, window_keys;    /* from MEASURE: next slot to measure; keys in the window */
     enum kw_migration_fallback fallback;     /* from MEASURE: why the servers' atomic migration cannot be used */
     char why[KW_MIGRATION_WHY_SIZE];
-    bool reconnected;  /* a primary may have restarted since the last evaluation */
-    bool confirmed;    /* the step has achieved its goal, and need not be repeated */
-    uint64_t epoch;    /* from SETTLE: the target's epoch */
-    const char *alarm; /* static, or stall.reason; NULL: none */
+    bool reconnected;                       /* a primary may have restarted since the last evaluation */
+    bool confirmed;                         /* the step has achieved its goal, and need not be repeated */
+    uint64_t epoch;                         /* from SETTLE: the target's epoch */
+    const char *alarm;                      /* static, `hold` or stall.reason; NULL: none */
+    char hold[2 * KW_TOPO_ADDR_SIZE + 256]; /* see kw_migration_input */
     struct kw_migration_stall stall;
     struct kw_migration_peer *replying; /* the sender of the latest reply */
     struct kw_slot_set automatic;       /* slots that are migrating automatically, for affinity */

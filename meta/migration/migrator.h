@@ -31,7 +31,7 @@ void kw_migration_update(struct kw_migrator *migrator);
 
 /* Returns why the migration is stalled, or NULL if it is not or this node is a follower. Valid for this iteration. */
 const char *kw_migration_alarm(const struct kw_migrator *migrator);
-/* Returns true if the alarm is about a step that a node keeps rejecting. */
+/* Returns true if the alarm is about a step that a node keeps rejecting, or about an absent former primary. */
 bool kw_migration_is_failing(const struct kw_migrator *migrator);
 /* Returns the keys migrated in the open windows. The record counts those of earlier windows. */
 unsigned long long kw_migration_keys(const struct kw_migrator *migrator);

@@ -205,13 +205,17 @@ void kw_migration_update(struct kw_migrator *migrator) {
 
 /* ---- status and reports */
 
-/* Returns a source that is stalled, or NULL. Prefers one whose step a node rejects. */
+static bool needs_operator(const struct kw_migration *mig) {
+    return mig->alarm == mig->hold || (mig->alarm == mig->stall.reason && mig->stall.rejected);
+}
+
+/* Returns a source that is stalled, or NULL. Prefers one that needs an operator. */
 static const struct kw_migration *find_stalled(const struct kw_migrator *migrator) {
     const struct kw_migration *found = NULL;
     for (unsigned i = 0; migrator && i < SOURCES; i++) {
         const struct kw_migration *mig = &migrator->sources[i];
         if (!mig->is_leader || !mig->alarm || !mig->alarm[0]) continue;
-        if (!found || (mig->alarm == mig->stall.reason && mig->stall.rejected)) found = mig;
+        if (!found || needs_operator(mig)) found = mig;
     }
     return found;
 }
@@ -223,7 +227,7 @@ const char *kw_migration_alarm(const struct kw_migrator *migrator) {
 
 bool kw_migration_is_failing(const struct kw_migrator *migrator) {
     const struct kw_migration *mig = find_stalled(migrator);
-    return mig && mig->alarm == mig->stall.reason && mig->stall.rejected;
+    return mig && needs_operator(mig);
 }
 
 unsigned long long kw_migration_keys(const struct kw_migrator *migrator) {

@@ -74,7 +74,7 @@ bool kw_map_node_equal(const struct kw_map_node *a, const struct kw_map_node *b)
     return strcmp(a->id, b->id) == 0 && strcmp(a->host, b->host) == 0 && a->port == b->port &&
            a->primary == b->primary && a->failed == b->failed && a->primary_index == b->primary_index &&
            a->config_epoch == b->config_epoch && a->history == b->history && a->left_ms == b->left_ms &&
-           a->owed_offset == b->owed_offset &&
+           a->owed_offset == b->owed_offset && a->term == b->term && a->replaced == b->replaced &&
            (a->sync == b->sync || (a->sync <= KW_SYNC_OUT && b->sync <= KW_SYNC_OUT));
 }
 
@@ -187,8 +187,54 @@ struct kw_map *kw_map_clone(const struct kw_map *map) {
     return copy_map(map, 0);
 }
 
-void kw_map_keep_in_sync(struct kw_map *fresh, const struct kw_map *map, const char *from, const char *to) {
+const struct kw_map_node *kw_map_find_replaced(const struct kw_map *map, int primary) {
+    for (unsigned i = 0; i < map->node_count && primary >= 0; i++) {
+        if (map->nodes[i].replaced && map->nodes[i].primary_index == primary) return &map->nodes[i];
+    }
+    return NULL;
+}
+
+/* `at` maps the indexes of `map` to those of `fresh`, or to -1. */
+static bool keeps_roles(const struct kw_map *fresh, const struct kw_map *map, const int *at, int primary) {
+    if (primary < 0 || at[primary] < 0) return false;
+    if (map->nodes[primary].term) return true;
+    if (!kw_map_find_replaced(map, primary)) return false;
+    for (int i = 0; i < (int)map->node_count; i++) {
+        if (i != primary && map->nodes[i].primary_index == primary && kw_map_owns_slots(fresh, at[i]) &&
+            fresh->nodes[at[i]].config_epoch > map->nodes[primary].config_epoch)
+            return false;
+    }
+    return true;
+}
+
+static void keep_roles(struct kw_map *fresh, const struct kw_map *map) {
+    int *at = kw_calloc(map->node_count + 1, sizeof(*at));
+    for (unsigned i = 0; i < map->node_count; i++) at[i] = kw_map_find(fresh, map->nodes[i].id);
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_map_node *recorded = &map->nodes[i];
+        if (at[i] < 0 || !keeps_roles(fresh, map, at, recorded->primary_index)) continue;
+        struct kw_map_node *node = &fresh->nodes[at[i]];
+        if (node->primary_index != at[recorded->primary_index]) node->config_epoch = recorded->config_epoch;
+        node->primary = recorded->primary;
+        node->primary_index = at[recorded->primary_index];
+        node->term = recorded->term;
+        node->replaced = recorded->replaced;
+    }
+    for (unsigned i = 0; i < fresh->node_count; i++) { /* a new replica may follow a replaced primary */
+        int *primary = &fresh->nodes[i].primary_index;
+        if (*primary >= 0) *primary = fresh->nodes[*primary].primary_index;
+    }
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int claimant = fresh->owner[slot], owner = map->owner[slot] < 0 ? -1 : at[map->owner[slot]];
+        if (claimant >= 0 ? fresh->nodes[claimant].primary : owner < 0 || !fresh->nodes[owner].term) continue;
+        fresh->owner[slot] = (int16_t)(owner < 0 ? -1 : fresh->nodes[owner].primary_index);
+    }
+    kw_free(at);
+}
+
+void kw_map_keep_decisions(struct kw_map *fresh, const struct kw_map *map, const char *from, const char *to) {
     KW_ASSERT(atomic_load(&fresh->refs) == 1);
+    keep_roles(fresh, map);
     for (unsigned i = 0; i < fresh->node_count; i++) {
         struct kw_map_node *node = &fresh->nodes[i];
         int before = kw_map_find(map, node->id);
@@ -203,6 +249,12 @@ void kw_map_keep_in_sync(struct kw_map *fresh, const struct kw_map *map, const c
     }
 }
 
+void kw_map_node_forget_sync(struct kw_map_node *node) {
+    node->sync = KW_SYNC_OUT;
+    node->history = node->left_ms = 0;
+    node->owed_offset = 0;
+}
+
 /* Passes the slots and the replicas of `from` to `to`, and makes `from` a replica too. */
 static void replace_primary(struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead) {
     for (unsigned i = 0; i < map->node_count; i++) {
@@ -213,6 +265,9 @@ static void replace_primary(struct kw_map *map, int from, unsigned to, uint64_t 
     if (from < 0 || from == (int)to) return;
     map->nodes[from].primary = false;
     map->nodes[from].failed = dead;
+    map->nodes[from].replaced = true;
+    if (map->nodes[from].term) map->nodes[to].term = map->nodes[from].term + 1;
+    map->nodes[from].term = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (map->owner[slot] == from) map->owner[slot] = (int16_t)to;
     }
@@ -221,13 +276,19 @@ static void replace_primary(struct kw_map *map, int from, unsigned to, uint64_t 
 struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead) {
     struct kw_map *fresh = copy_map(map, epoch);
     replace_primary(fresh, map->nodes[to].primary_index, to, epoch, dead);
-    /* If the observer saw the promotion first, both nodes are primaries, and the old one may still have some slots. */
+    /* Without a term, the observer may have recorded both nodes as primaries, and some slots under the old one. */
     if (from >= 0 && fresh->nodes[from].primary) replace_primary(fresh, from, to, epoch, dead);
     fresh->nodes[to].primary = true;
-    fresh->nodes[to].failed = false;
-    fresh->nodes[to].sync = KW_SYNC_OUT;
-    fresh->nodes[to].history = fresh->nodes[to].left_ms = 0;
-    fresh->nodes[to].owed_offset = 0;
+    fresh->nodes[to].failed = fresh->nodes[to].replaced = false;
+    kw_map_node_forget_sync(&fresh->nodes[to]);
+    return fresh;
+}
+
+struct kw_map *kw_map_abandon(const struct kw_map *map, unsigned to) {
+    struct kw_map *fresh = kw_map_clone(map);
+    KW_ASSERT(!map->nodes[to].primary && map->nodes[to].primary_index >= 0);
+    fresh->nodes[to].replaced = true;
+    fresh->nodes[map->nodes[to].primary_index].term += 2;
     return fresh;
 }
 
@@ -264,6 +325,7 @@ void kw_map_nodes_text(struct kw_str *out, const struct kw_map *map, unsigned se
         unsigned bus = node->port + 10000 <= UINT16_MAX ? node->port + 10000 : 0;
         kw_str_printf(out, "%s %s:%u@%u %s%s%s", node->id, node->host, node->port, bus, i == self ? "myself," : "",
                       node->primary ? "master" : "slave", node->failed ? ",fail" : "");
+        if (follows && node->replaced && map->nodes[node->primary_index].term) kw_str_append_text(out, ",replaced");
         if (follows && node->sync) kw_str_printf(out, ",%s", kw_sync_name(node->sync));
         kw_str_printf(out, " %s 0 0 %llu connected", follows ? map->nodes[node->primary_index].id : "-",
                       (unsigned long long)node->config_epoch);

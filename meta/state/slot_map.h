@@ -24,6 +24,11 @@ struct kw_map_node {
     long long owed_offset;
     /* Of such a member, or a replica outside the set: the Unix time until which it had its shard's writes; or 0. */
     uint64_t left_ms;
+    /* Of a primary: the number of its shard's order (module/lease/validity.h), or 0 if gossip decides the roles. */
+    long long term;
+    /* Of a replica: it has been a primary, or may have been promoted, and has not rejoined. It may still claim slots.
+     */
+    bool replaced;
 };
 
 struct kw_map {
@@ -71,21 +76,35 @@ struct kw_map_range {
 size_t kw_map_ranges(const struct kw_map *map, struct kw_map_range *out);
 
 /*
- * Returns a new map after a failover. Replica `to` gets its primary's slots and a new epoch, and the rest of the shard
- * replicates from it. `from` is the replaced primary, or -1 if it is unknown. If `dead`, it is marked as failed until
- * it is seen again. The other members of the in-sync set stay members. The result is the same if `map` already shows a
- * part of the promotion.
+ * Returns a new map after a failover. Replica `to` gets its primary's slots, the next term and a new epoch, and the
+ * rest of the shard replicates from it. `from` is the replaced primary, or -1 if it is unknown. If `dead`, it is marked
+ * as failed until it is seen again. The other members of the in-sync set stay members. The result is the same if `map`
+ * already shows a part of the promotion.
  */
 struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead);
 
 /* Returns a copy with version 0, which the caller may change until it shares it. */
 struct kw_map *kw_map_clone(const struct kw_map *map);
 
-/*
- * Copies the in-sync sets from `map` to `fresh`, which is not shared yet. A replica keeps its place if it has the same
- * primary, or if that has changed from the node ID `from` to `to`. Both may be "".
+/* Returns a new map that gives up the promotion of replica `to`. Its term is later than the one that `to` was offered.
  */
-void kw_map_keep_in_sync(struct kw_map *fresh, const struct kw_map *map, const char *from, const char *to);
+struct kw_map *kw_map_abandon(const struct kw_map *map, unsigned to);
+
+/*
+ * Corrects `fresh`, which is what the nodes report and is not shared yet, with what only the service decides:
+ *
+ * - A shard with a term keeps its roles, and its replicas win no slots. So does one with a replaced primary, unless a
+ *   replica claims slots with a later epoch.
+ * - A replica keeps its place in the in-sync set if it has the same primary, or if that has changed from the node ID
+ *   `from` to `to`. Both may be "".
+ */
+void kw_map_keep_decisions(struct kw_map *fresh, const struct kw_map *map, const char *from, const char *to);
+
+/* Removes the node from its in-sync set, as one whose data is of unknown age. */
+void kw_map_node_forget_sync(struct kw_map_node *node);
+
+/* Returns a replaced primary that has not rejoined the shard of the primary at that index, or NULL. */
+const struct kw_map_node *kw_map_find_replaced(const struct kw_map *map, int primary);
 
 /* Returns a new map in which the primary `to` owns `slots` and has a new epoch. */
 struct kw_map *kw_map_move(const struct kw_map *map, const struct kw_slot_set *slots, unsigned to, uint64_t epoch);

@@ -2,9 +2,10 @@
  * Encodes and decodes slot maps and their diffs. A map is
  *
  *   "KWMP", u8 format, u8 flags (none so far), u16 nodes, u64 version, u64 highest epoch
- *   nodes: 40-byte ID, u8 flags (1: primary, 2: failed, 4: joining, 8: in sync, 16: has left, 32: lags),
+ *   nodes: 40-byte ID, u8 flags (1: primary, 2: failed, 4: joining, 8: in sync, 16: has left, 32: lags,
+ *          64: has a term, 128: replaced),
  *          u16 port, u16 primary index + 1 (0: unknown), u64 epoch, u8 host length, host,
- *          u64 history if it is in sync, u64 time if it has left, u64 owed offset if it lags
+ *          u64 history if it is in sync, u64 time if it has left, u64 owed offset if it lags, u64 term if it has one
  *   slots, run-length encoded: u16 slots, u16 owner + 1 (0: none)
  *   u64 checksum
  *
@@ -19,7 +20,7 @@
 
 enum { FORMAT = 1, SEED = 0x6d6170 /* "map" */ };
 enum { FLAG_PRIMARY = 1, FLAG_FAILED = 2, FLAG_JOINING = 4, FLAG_IN_SYNC = 8, FLAG_LEFT = 16, FLAG_OWES = 32 };
-enum { NODE_FLAGS = 63 };
+enum { FLAG_TERM = 64, FLAG_REPLACED = 128 };
 
 static const char magic[4] = {'K', 'W', 'M', 'P'};
 
@@ -48,6 +49,8 @@ static void encode_node(struct kw_str *out, const struct kw_map_node *node) {
     if (node->sync == KW_SYNC_IN) flags |= FLAG_IN_SYNC;
     if (node->left_ms) flags |= FLAG_LEFT;
     if (node->owed_offset) flags |= FLAG_OWES;
+    if (node->term) flags |= FLAG_TERM;
+    if (node->replaced) flags |= FLAG_REPLACED;
     kw_str_append(out, node->id, KW_TOPO_ID_LEN);
     kw_str_append_number(out, 1, flags);
     kw_str_append_number(out, 2, node->port);
@@ -58,6 +61,7 @@ static void encode_node(struct kw_str *out, const struct kw_map_node *node) {
     if (flags & FLAG_IN_SYNC) kw_str_append_number(out, 8, node->history);
     if (flags & FLAG_LEFT) kw_str_append_number(out, 8, node->left_ms);
     if (flags & FLAG_OWES) kw_str_append_number(out, 8, (uint64_t)node->owed_offset);
+    if (flags & FLAG_TERM) kw_str_append_number(out, 8, (uint64_t)node->term);
 }
 
 /* Returns false if the encoding is malformed. kw_map_valid checks the contents. */
@@ -73,14 +77,18 @@ static bool decode_node(struct kw_map_node *node, struct kw_reader *reader) {
     if (flags & FLAG_IN_SYNC) node->history = kw_reader_number(reader, 8);
     if (flags & FLAG_LEFT) node->left_ms = kw_reader_number(reader, 8);
     if (flags & FLAG_OWES) node->owed_offset = (long long)kw_reader_number(reader, 8);
+    if (flags & FLAG_TERM) node->term = (long long)kw_reader_number(reader, 8);
+    if (flags & (flags & FLAG_PRIMARY ? FLAG_REPLACED : FLAG_TERM) || (flags & FLAG_TERM && node->term <= 0))
+        return false;
     if (flags & FLAG_OWES && (node->owed_offset <= 0 || !(flags & FLAG_IN_SYNC))) return false;
-    if (!id || !host || reader->bad || flags > NODE_FLAGS) return false;
+    if (!id || !host || reader->bad) return false;
     if ((flags & FLAG_JOINING && flags & FLAG_IN_SYNC) || (flags & FLAG_LEFT && !node->left_ms)) return false;
     node->sync = flags & FLAG_IN_SYNC ? KW_SYNC_IN : flags & FLAG_JOINING ? KW_SYNC_JOINING : KW_SYNC_OUT;
     memcpy(node->id, id, KW_TOPO_ID_LEN);
     memcpy(node->host, host, host_len);
     node->primary = flags & FLAG_PRIMARY;
     node->failed = flags & FLAG_FAILED;
+    node->replaced = flags & FLAG_REPLACED;
     return strlen(node->id) == KW_TOPO_ID_LEN && strlen(node->host) == host_len;
 }
 

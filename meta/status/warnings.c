@@ -25,6 +25,7 @@ enum fault {
     PARKED,
     NO_REPLICA,
     NO_REACHABLE_REPLICA,
+    ABSENT_PRIMARY,
     DIVERGED,
     OLDER_RELEASE,
     NOT_REPLICATING,
@@ -49,6 +50,9 @@ static const struct fault_text {
     [NO_REACHABLE_REPLICA] =
         {"has no reachable replica", "have no reachable replica",
          "Failover is not possible without one. Restart a replica, or add one with `keyway-cli node add`."},
+    [ABSENT_PRIMARY] = {"is a former primary that has not rejoined", "are former primaries that have not rejoined",
+                        "No slots migrate to or from such a node's shard. Start the node, or make sure that it stays "
+                        "down and run `keyway-cli node remove HOST:PORT`."},
     [DIVERGED] = {"has rejected writes of its primary", "have rejected writes of their primaries",
                   "Such a replica lacks data, and is not promoted automatically until a full synchronization. Its log "
                   "names the command. Give it the primary's server release, modules and settings, and restart it."},
@@ -106,6 +110,7 @@ static bool is_up(const struct kw_probe *probe) {
 static void check_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
     const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
     enum kw_sync sync = kw_api_sync(all->api, &all->map->nodes[node]);
+    if (!is_up(probe) && all->map->nodes[node].replaced) add(all, ABSENT_PRIMARY, node);
     if (is_up(probe) && probe->info.lease_unsaved) add(all, LEASE_UNSAVED, node);
     if (is_up(probe) && is_up(primary) && kw_node_info_release(&probe->info) < kw_node_info_release(&primary->info))
         add(all, OLDER_RELEASE, node);

@@ -139,7 +139,7 @@ static void handle_attach(struct kw_api_call *call) {
         release_cluster(call, fresh, false);
     } else {
         struct kw_str bytes = {0};
-        kw_map_keep_in_sync(fresh, current, "", "");
+        kw_map_keep_decisions(fresh, current, "", "");
         struct kw_record record = kw_record_map(&bytes, fresh, current->version);
         if (current->node_count == 0) clear_node_config(call->api);
         kw_api_submit(call, &record, kw_api_reply_version);

@@ -16,7 +16,6 @@
 #include "base/str.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/topology/seeds.h"
-#include "meta/failover/migration_handover.h"
 #include "meta/history/state/history.h"
 #include "raft/node.h"
 
@@ -82,63 +81,11 @@ const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_
     return NULL;
 }
 
-/*
- * A replaced primary that returns reports its old role, and any epoch if it has dropped its slots. Keep it as the
- * replica that the map records. rejoin_old_primary.c enforces that role.
- *
- * Other nodes may also list migrating slots under it that its successor did not claim. The migration assigns those, and
- * would wait forever if they formed a shard of their own. Its old claim even wins on a primary that has dropped its
- * slots for lack of a lease. Such slots keep their recorded owners.
- */
-static void keep_replaced(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
-    for (unsigned i = 0; i < fresh->node_count; i++) {
-        struct kw_map_node *node = &fresh->nodes[i];
-        int before = kw_map_find(map, node->id);
-        if (!node->primary || before < 0 || map->nodes[before].primary) continue;
-        const struct kw_map_node *recorded = &map->nodes[before];
-        int successor = recorded->primary_index >= 0 ? kw_map_find(fresh, map->nodes[recorded->primary_index].id) : -1;
-        if (successor < 0 || !fresh->nodes[successor].primary) continue;
-        bool outbid = node->config_epoch < map->nodes[recorded->primary_index].config_epoch;
-        bool handing_over = kw_handover_is_open(state, recorded->primary_index);
-        if (!outbid && !kw_map_owns_slots(fresh, successor)) continue;
-        if (!outbid && kw_map_owns_slots(fresh, (int)i) && !handing_over) continue;
-        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-            if (fresh->owner[slot] != (int)i) continue;
-            int owner = handing_over || map->owner[slot] < 0 ? -1 : kw_map_find(fresh, map->nodes[map->owner[slot]].id);
-            fresh->owner[slot] = (int16_t)(owner >= 0 && fresh->nodes[owner].primary ? owner : successor);
-        }
-        for (unsigned j = 0; j < fresh->node_count; j++) { /* the node, and any replica that still follows it */
-            if (fresh->nodes[j].primary_index == (int)i) fresh->nodes[j].primary_index = successor;
-        }
-        node->primary = false;
-        node->config_epoch = recorded->config_epoch;
-    }
-}
-
-/*
- * Only claims to slots settle which node is a shard's primary. A shard that is receiving its first slots has none, so
- * its nodes keep their recorded roles, and only a failover changes those.
- */
-static void keep_new_shards(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
-    for (int shard = 0; shard < (int)map->node_count; shard++) {
-        if (!map->nodes[shard].primary || kw_map_owns_slots(map, shard) || !kw_handover_is_target(state, shard))
-            continue;
-        int primary = kw_map_find(fresh, map->nodes[shard].id);
-        for (unsigned i = 0; i < map->node_count && primary >= 0; i++) {
-            int at = map->nodes[i].primary_index == shard ? kw_map_find(fresh, map->nodes[i].id) : -1;
-            if (at < 0 || kw_map_owns_slots(fresh, at)) continue;
-            fresh->nodes[at].primary = at == primary;
-            fresh->nodes[at].primary_index = primary;
-            fresh->nodes[at].config_epoch = map->nodes[i].config_epoch;
-        }
-    }
-}
-
-/* The nodes may report a promotion before the failover has recorded it. */
-static void keep_in_sync(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
+/* In a shard without a term, the nodes may report a promotion before the failover has recorded it. */
+static void keep_decisions(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
     struct kw_failover_op op = {0};
     (void)kw_meta_state_failover(state, NULL, &op);
-    kw_map_keep_in_sync(fresh, map, op.from, op.to);
+    kw_map_keep_decisions(fresh, map, op.from, op.to);
 }
 
 /* ---- submitting changes */
@@ -206,12 +153,10 @@ static void reconcile(struct kw_observer *observer) {
     if (map == observer->compared_map && seen == observer->compared_seen) return;
     set_compared(observer, map, seen);
     struct kw_map *fresh = kw_map_from_topology(seen);
-    keep_new_shards(kw_raft_node_state(observer->raft_node), map, fresh);
-    keep_replaced(kw_raft_node_state(observer->raft_node), map, fresh);
-    keep_in_sync(kw_raft_node_state(observer->raft_node), map, fresh);
+    keep_decisions(kw_raft_node_state(observer->raft_node), map, fresh);
     const char *reason = kw_observer_reject_reason(map, seen, fresh);
     if (seen->version == observer->stale_version && regresses_epoch(map, seen, fresh, true)) {
-        kw_discovery_refresh_soon(observer->discovery); /* a failover has changed the map since */
+        kw_discovery_refresh_soon(observer->discovery); /* the service has changed the map since */
     } else if (reason) {
         static struct kw_log_limit limit;
         bool hint_only = seen->version == 1; /* no node has had time to reply */
@@ -346,6 +291,10 @@ void kw_observer_reload_auth(struct kw_observer *observer) {
     const struct kw_meta_settings *settings = observer->settings;
     if (observer->discovery)
         kw_discovery_set_auth(observer->discovery, settings->cluster_username, settings->cluster_password);
+}
+
+const struct kw_topology *kw_observer_topology(const struct kw_observer *observer) {
+    return observer->seen;
 }
 
 void kw_observer_refresh(struct kw_observer *observer) {

@@ -4,7 +4,7 @@
  * and submits each change as a new map. Otherwise it has no connections.
  *
  * A topology is ignored if it has no reachable node, has no slots, belongs to another cluster or has an older epoch.
- * Loop thread only.
+ * It changes no role in a shard that has a term (kw_map_keep_decisions()). Loop thread only.
  */
 #pragma once
 
@@ -25,6 +25,9 @@ struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_n
 void kw_observer_update(struct kw_observer *observer, bool leader);
 /* Call this after 'cluster-username' or 'cluster-password' has changed. */
 void kw_observer_reload_auth(struct kw_observer *observer);
+
+/* Returns what the nodes report, including the claims that are not recorded, or NULL. Valid for this loop iteration. */
+const struct kw_topology *kw_observer_topology(const struct kw_observer *observer);
 
 /* Polls the nodes again soon, for a client that waits for a change. `observer` may be NULL. */
 void kw_observer_refresh(struct kw_observer *observer);

@@ -19,6 +19,7 @@
 #include "module/lease/aof_record.h"
 #include "module/lease/divergence.h"
 #include "module/lease/lease.h"
+#include "module/lease/orders.h"
 #include "module/lease/replica_identity.h"
 #include "module/lease/stall.h"
 #include "module/lease/stop_serving.h"
@@ -158,7 +159,8 @@ static KW_INLINE verdict read_name(request *r) {
 
 /* Notices what has happened since the previous command, for which the server has no event. */
 static KW_INLINE verdict catch_up(request *r) {
-    (void)r;
+    /* A busy script must not find itself on a replica. */
+    if (kw_takeover_is_due && kw_server_is_in_script() && !kw_text_is(r->name, "replconf")) kw_order_take_over_again();
     if (deferred.exists) kw_filter_settle();
     if (rm.AvoidReplicaTraffic()) kw_pause_note_command();
     if (entered) entered = kw_server_is_in_script();
@@ -274,6 +276,10 @@ static verdict guard_replication(request *r) {
     kw_aof_on_replconf(r->command);
     kw_divergence_on_replconf(r->command);
     return REWRITE;
+}
+
+static verdict guard_role(request *r) {
+    return r->kind == CLUSTER && kw_lease_rejects_role_change(r->command) ? REJECT : PASS;
 }
 
 static verdict check_import_ticket(request *r) {
@@ -402,6 +408,7 @@ static KW_INLINE verdict run_later_stages(request *r) {
     RUN(r, hide_unleased_data);
     RUN(r, check_import_ticket);
     RUN(r, guard_replication);
+    RUN(r, guard_role);
     RUN(r, watch_slots);
     RUN(r, guard_handover);
     RUN(r, accept_plain_script);
@@ -417,7 +424,7 @@ __attribute__((noinline)) static void inspect(request r) {
     rm_string *inline_argv[KW_INLINE_ARGUMENTS];
     r.inline_argv = inline_argv;
     bool is_rejected = run_later_stages(&r) == REJECT;
-    if (!r.argv) return; /* a plain script */
+    if (!r.argv) return; /* a plain script, or a role change */
     KW_MODULE_ASSERT(is_rejected || !r.effects.is_rejected);
     /* The replication stream must be applied, whatever is locked. */
     KW_MODULE_ASSERT(!is_rejected || r.is_blocked ||

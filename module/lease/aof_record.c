@@ -54,7 +54,7 @@ static void check_loaded_file(kw_aof_record *record) {
         record->offset = reached > 0 ? -reached : -1;
     }
     bool may_be_old = !record->boot_id || record->boot_id != boot_id();
-    loaded_offset = may_be_old && record->offset > 0 && !kw_node_primary_id()[0] ? 0 : record->offset;
+    loaded_offset = may_be_old && record->offset > 0 && !kw_lease_is_replica() ? 0 : record->offset;
 }
 
 void kw_aof_on_loading(bool finished) {

@@ -8,10 +8,16 @@ enum {
     STALL_MS = 3 * KW_RULE_TICK_MS,
     REVOKE_MS = 500, /* while the promise runs out; the leader repeats the command */
     FENCE_MS = 1000, /* after that; longer than a promotion can be delayed */
+    /* A successor's claim usually demotes the node before this has passed, which spares it the fence. */
+    STEP_DOWN_MS = KW_RULE_TICK_MS,
 };
 
 static uint64_t later(uint64_t a, uint64_t b) {
     return a > b ? a : b;
+}
+
+static bool is_same(const kw_node_id *a, const kw_node_id *b) {
+    return memcmp(a->bytes, b->bytes, KW_RULE_ID_LEN) == 0;
 }
 
 static kw_rule_member new_member(const kw_node_id *id, uint64_t now_ms) {
@@ -20,7 +26,7 @@ static kw_rule_member new_member(const kw_node_id *id, uint64_t now_ms) {
 
 static kw_rule_member *find_member(kw_lease_rule *rule, const kw_node_id *id) {
     for (unsigned i = 0; i < rule->member_count; i++) {
-        if (memcmp(rule->members[i].id.bytes, id->bytes, KW_RULE_ID_LEN) == 0) return &rule->members[i];
+        if (is_same(&rule->members[i].id, id)) return &rule->members[i];
     }
     return NULL;
 }
@@ -29,18 +35,29 @@ static uint64_t age_ms(const kw_rule_member *member, uint64_t now_ms) {
     return now_ms - (member->promised_ms < member->copied_ms ? member->promised_ms : member->copied_ms);
 }
 
+bool kw_rule_leads(const kw_lease_rule *rule) {
+    return rule->order.term && is_same(&rule->order.primary, &rule->self);
+}
+
+static bool is_replaced(const kw_lease_rule *rule) {
+    return rule->order.term && !rule->replica && !kw_rule_leads(rule);
+}
+
 /* The previous process of a replica may have made a promise. */
-void kw_rule_init(kw_lease_rule *rule, bool enabled, bool replica, uint64_t serial, uint64_t now_ms) {
-    *rule = (kw_lease_rule){.enabled = enabled,
-                            .started = replica || !enabled,
-                            .replica = replica,
-                            .serial = serial,
-                            .ran_ms = now_ms,
-                            .promise_end_ms = replica ? now_ms + PROMISE_MS : 0};
+void kw_rule_init(kw_lease_rule *rule, const kw_node_id *self, const kw_order *saved, bool replica, uint64_t serial,
+                  uint64_t now_ms) {
+    *rule = (kw_lease_rule){.enabled = saved != NULL, .serial = serial, .ran_ms = now_ms, .self = *self};
+    if (saved) rule->order = *saved;
+    rule->demoted = replica && kw_rule_leads(rule);
+    rule->replica = replica && !rule->demoted;
+    rule->started = rule->replica || !saved;
+    rule->promise_end_ms = rule->replica ? now_ms + PROMISE_MS : 0;
 }
 
 /* A promoted node gets one lease before its members have reported, so a replica promises as much to a new primary. */
-void kw_rule_change_role(kw_lease_rule *rule, bool replica, uint64_t now_ms) {
+static void start_role(kw_lease_rule *rule, bool replica, uint64_t now_ms) {
+    rule->demoted = false;
+    rule->prepared_term = rule->step_down_ms = 0;
     rule->replica = replica;
     rule->started = true;
     rule->serial++;
@@ -52,6 +69,15 @@ void kw_rule_change_role(kw_lease_rule *rule, bool replica, uint64_t now_ms) {
         rule->promise_end_ms = now_ms + PROMISE_MS;
     }
     for (unsigned i = 0; i < rule->member_count; i++) rule->members[i] = new_member(&rule->members[i].id, now_ms);
+}
+
+void kw_rule_change_role(kw_lease_rule *rule, bool replica, uint64_t now_ms) {
+    if (kw_rule_leads(rule)) {
+        rule->demoted = replica;
+    } else if (!rule->order.term || replica != rule->replica) {
+        if (!replica && rule->prepared_term) rule->order = (kw_order){rule->prepared_term, rule->self};
+        start_role(rule, replica, now_ms);
+    }
 }
 
 void kw_rule_run(kw_lease_rule *rule, uint64_t now_ms) {
@@ -66,6 +92,7 @@ bool kw_rule_is_waking(const kw_lease_rule *rule, uint64_t now_ms) {
 kw_rule_status kw_rule_status_at(const kw_lease_rule *rule, uint64_t now_ms) {
     if (!rule->enabled) return KW_RULE_OFF;
     if (!rule->started) return KW_RULE_WAITING;
+    if (is_replaced(rule) && now_ms >= rule->step_down_ms) return KW_RULE_EXPIRED;
     for (unsigned i = 0; i < rule->member_count && !rule->replica; i++) {
         if (age_ms(&rule->members[i], now_ms) >= KW_RULE_LEASE_MS) return KW_RULE_EXPIRED;
     }
@@ -74,10 +101,27 @@ kw_rule_status kw_rule_status_at(const kw_lease_rule *rule, uint64_t now_ms) {
 
 /* ---- commands of the metadata leader */
 
+bool kw_rule_order(kw_lease_rule *rule, const kw_order *order, uint64_t now_ms) {
+    bool keeps_primary = order->term && rule->order.term && is_same(&order->primary, &rule->order.primary);
+    if (order->term == rule->order.term) return keeps_primary || !order->term;
+    if (order->term && (order->term < rule->order.term || (rule->replica && is_same(&order->primary, &rule->self))))
+        return false;
+    if (!is_replaced(rule)) rule->step_down_ms = now_ms + STEP_DOWN_MS;
+    rule->order = *order;
+    rule->prepared_term = 0;
+    rule->serial++;
+    if (!keeps_primary && (rule->replica || rule->demoted)) start_role(rule, true, now_ms);
+    return true;
+}
+
 /* A member that stays keeps its times, so a grant never extends a lease that this member has stopped renewing. */
-bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, unsigned count, uint64_t now_ms) {
+bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_order *order, const kw_node_id *ids, unsigned count,
+                   uint64_t now_ms) {
     kw_rule_member members[KW_RULE_MEMBERS_MAX];
-    if (serial != rule->serial || (!rule->started && count > 0)) return false;
+    if (serial != rule->serial || (!rule->started && count > 0) || !kw_rule_order(rule, order, now_ms)) return false;
+    rule->enabled = true;
+    rule->serial++;
+    if (!is_same(&order->primary, &rule->self)) return true;
     for (unsigned i = 0; i < count; i++) {
         const kw_rule_member *known = find_member(rule, &ids[i]);
         members[i] = known ? *known : new_member(&ids[i], now_ms);
@@ -85,8 +129,7 @@ bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, 
     for (unsigned i = 0; i < count; i++) rule->members[i] = members[i];
     rule->member_count = count;
     rule->covered_offset = 0;
-    rule->enabled = rule->started = true;
-    rule->serial++;
+    rule->started = true;
     return true;
 }
 
@@ -101,11 +144,14 @@ bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, 
     return true;
 }
 
-void kw_rule_prepare(kw_lease_rule *rule, const kw_node_id *ids, unsigned count) {
-    if (!rule->replica) return;
+bool kw_rule_prepare(kw_lease_rule *rule, uint64_t term, const kw_node_id *ids, unsigned count) {
+    if (!rule->replica || (term && term <= rule->order.term)) return false;
+    if (!term) rule->order.term = 0;
     for (unsigned i = 0; i < count; i++) rule->members[i].id = ids[i];
     rule->member_count = count;
+    rule->prepared_term = term;
     rule->serial++;
+    return true;
 }
 
 /* While the primary is silent, the promise runs out by itself. If the primary then returns, its lease continues. */
@@ -118,7 +164,9 @@ uint64_t kw_rule_revoke(kw_lease_rule *rule, uint64_t now_ms) {
     return rule->promise_end_ms - now_ms;
 }
 
-void kw_rule_disable(kw_lease_rule *rule) {
+void kw_rule_disable(kw_lease_rule *rule, uint64_t now_ms) {
+    (void)kw_rule_order(rule, &(kw_order){0}, now_ms);
+    rule->prepared_term = 0;
     rule->enabled = false;
     rule->started = true;
     rule->member_count = 0;
@@ -164,12 +212,16 @@ bool kw_rule_is_overdue(const kw_lease_rule *rule, unsigned member, uint64_t now
     return age_ms(&rule->members[member], now_ms) >= KW_RULE_OVERDUE_MS && !kw_rule_is_waking(rule, now_ms);
 }
 
+bool kw_rule_may_take_over(const kw_lease_rule *rule) {
+    return !rule->order.term || rule->prepared_term || rule->demoted;
+}
+
 /* Promises suffice. A member that has lost its link can then catch up and renew the lease without a leader. */
 bool kw_rule_may_be_copied(const kw_lease_rule *rule, uint64_t now_ms) {
     for (unsigned i = 0; i < rule->member_count && !rule->replica; i++) {
         if (now_ms - rule->members[i].promised_ms >= KW_RULE_LEASE_MS) return false;
     }
-    return rule->started;
+    return rule->started && !is_replaced(rule);
 }
 
 /* ---- a replica */

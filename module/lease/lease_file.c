@@ -12,12 +12,13 @@
 #include "module/server/settings.h"
 
 /* The lease file, in the host's byte order. Increase the version when the layout changes. */
-enum { FILE_VERSION = 1 };
+enum { FILE_VERSION = 2 };
 
 static struct {
     uint64_t version;
     uint64_t checksum; /* of the remaining fields */
     uint64_t epoch;
+    kw_order order;
     kw_slot_set dropped;
     kw_aof_record aof;
     int64_t is_diverged;
@@ -87,6 +88,16 @@ bool kw_lease_file_enable(uint64_t epoch) {
     saved.epoch = epoch;
     if (!current) (void)write_file(!has_file);
     return enabled = has_file;
+}
+
+void kw_lease_file_save_order(const kw_order *order) {
+    if (order->term == saved.order.term) return;
+    saved.order = *order;
+    if (has_file) (void)write_file(false);
+}
+
+const kw_order *kw_lease_file_order(void) {
+    return &saved.order;
 }
 
 void kw_lease_file_save_aof(kw_aof_record record) {

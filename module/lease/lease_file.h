@@ -1,10 +1,11 @@
 /*
- * The file keyway-<node ID>.lease. It tells a new process that it needs a lease, which slots it has dropped, and what
- * its append-only file should contain. It is stored next to the node table, so that a node that keeps its identity but
- * loses its data directory still needs a lease.
+ * The file keyway-<node ID>.lease. It tells a new process that it needs a lease, its order, which slots it has dropped,
+ * and what its append-only file should contain. It is stored next to the node table, so that a node that keeps its
+ * identity but loses its data directory still needs a lease.
  */
 #pragma once
 
+#include "module/lease/validity.h"
 #include "module/lib/slots.h"
 
 typedef struct {
@@ -23,6 +24,9 @@ bool kw_lease_file_load(void);
  */
 bool kw_lease_file_enable(uint64_t epoch);
 bool kw_lease_file_disable(void);
+/* Stores and returns the order. A power failure can bring back an earlier one, whose primary has no lease. */
+void kw_lease_file_save_order(const kw_order *order);
+const kw_order *kw_lease_file_order(void);
 /* Stores the record for the next process. A failed write is repeated with the next call. */
 void kw_lease_file_save_aof(kw_aof_record record);
 /* Returns true if the file is out of date, because its last update has failed. */

@@ -2,11 +2,13 @@
  * Runs the lease (validity.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
  * has no lease, stop_serving.c keeps it from serving and from claiming its slots.
  *
- *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
+ *   KW.LEASE GRANT serial tag epoch term primary count [peer ...]   INFO returns the serial and the tag
  *   KW.LEASE EXTEND serial stamp offset member     on behalf of a member that lags; INFO returns the stamp
- *   KW.LEASE PREPARE [member ...]                  before a promotion
+ *   KW.LEASE PREPARE term count [peer ...]         before a promotion
  *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
  *   KW.LEASE OFF
+ *
+ * The peers are the shard's other nodes. The first `count` of them are the members.
  */
 #include "module/lease/lease.h"
 
@@ -15,6 +17,8 @@
 #include <time.h>
 
 #include "module/lease/lease_file.h"
+#include "module/lease/orders.h"
+#include "module/lease/replica_identity.h"
 #include "module/lease/stop_serving.h"
 #include "module/lease/validity.h"
 #include "module/lib/assert.h"
@@ -24,6 +28,7 @@
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
 #include "module/server/settings.h"
+#include "module/server/stable_slots.h"
 
 /* Modules whose names do not have nine characters share their message types, so these are unusual ones. */
 enum { MESSAGE_REPORT = 183, MESSAGE_STAMP = 184, MESSAGE_RESTORE = 185 };
@@ -40,6 +45,8 @@ static bool role_changed;
 static bool has_restarted;   /* with the lease enabled; cleared by the first tick */
 static uint64_t waited_ms;   /* about when a client last sent WAIT */
 static uint64_t granted_tag; /* lets the leader recognize its grant; 0 if the members are not from one */
+static bool is_linked;       /* to the primary in the node table */
+static uint64_t synced_term; /* the latest one whose primary this replica has copied */
 
 /* This clock also counts the time during which the host was suspended. */
 static uint64_t now_ms(void) {
@@ -48,20 +55,42 @@ static uint64_t now_ms(void) {
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000 + 1;
 }
 
+const char *kw_lease_primary_id(void) {
+    return rule.order.term ? rule.order.primary.bytes : kw_node_primary_id();
+}
+
+static bool follows_order(void) {
+    return strcmp(kw_node_primary_id(), kw_lease_primary_id()) == 0;
+}
+
+/* Call it whenever the order may have changed. */
+static void apply_order(void) {
+    const kw_order *before = kw_lease_file_order();
+    if (rule.order.term == before->term) return;
+    bool was_refused = before->term && strcmp(before->primary.bytes, kw_node_primary_id()) != 0;
+    kw_lease_file_save_order(&rule.order);
+    kw_identity_invalidate();
+    if (is_linked && follows_order()) synced_term = rule.order.term;
+    if (!is_linked && follows_order() && was_refused) kw_order_follow(&rule); /* the server would wait for a second */
+}
+
 /* Brings the rule up to date with the server, and returns the time. The node's ID is not known while modules load. */
 static uint64_t refresh(void) {
     uint64_t now = now_ms();
     if (!loaded) {
         uint64_t serial;
+        kw_node_id self;
         bool replica = kw_node_read_role();
         rm.GetRandomBytes((unsigned char *)&serial, sizeof serial);
-        kw_rule_init(&rule, kw_lease_file_load(), replica, serial >> 2, now);
+        memcpy(self.bytes, kw_node_own_id(), sizeof self.bytes);
+        kw_rule_init(&rule, &self, kw_lease_file_load() ? kw_lease_file_order() : NULL, replica, serial >> 2, now);
         has_restarted = rule.enabled;
         loaded = true;
     } else if (role_changed) {
         kw_rule_change_role(&rule, kw_node_read_role(), now);
         granted_tag = 0;
         kw_lease_file_forget_epoch();
+        kw_lease_file_save_order(&rule.order);
     }
     role_changed = false;
     kw_rule_run(&rule, now);
@@ -80,7 +109,7 @@ static void send_report(uint64_t now) {
     kw_replication_info own = kw_info_replication(rule.replica);
     message.offset = htole64((uint64_t)own.offset);
     memcpy(message.history, own.history, sizeof message.history);
-    rm.SendClusterMessage(kw_context, kw_node_primary_id(), MESSAGE_REPORT, (const char *)&message, sizeof message);
+    rm.SendClusterMessage(kw_context, kw_lease_primary_id(), MESSAGE_REPORT, (const char *)&message, sizeof message);
 }
 
 /*
@@ -95,9 +124,11 @@ static void on_report(const kw_node_id *sender, const unsigned char *payload, ui
     memcpy(&theirs, payload, sizeof theirs);
     kw_replication_info own = kw_info_replication(false);
     bool same_history = memcmp(theirs.history, own.history, sizeof own.history) == 0;
+    kw_order_on_report(sender);
     kw_rule_sample(&rule, own.offset, now);
     kw_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1, now);
-    if (lacks_lease(kw_rule_status_at(&rule, now)) && !kw_server_is_busy()) kw_fence_apply_if_epoch_is_new(now);
+    if (lacks_lease(kw_rule_status_at(&rule, now)) && !kw_server_is_busy() && !rule.demoted)
+        kw_fence_apply_if_epoch_is_new(now);
     rm.SendClusterMessage(kw_context, sender->bytes, MESSAGE_STAMP, (const char *)&stamp, sizeof stamp);
 }
 
@@ -108,6 +139,28 @@ static void on_stamp(const unsigned char *payload, uint64_t now) {
     memcpy(&stamp, payload, sizeof stamp);
     kw_rule_on_stamp(&rule, le64toh(stamp), now);
     if (after_silence && rule.stamp) send_report(now);
+    if (!follows_order()) kw_order_follow(&rule);
+}
+
+/*
+ * A successor sends its order ahead of its claim, which could make this node raise its epoch. The fence may tear a
+ * running script now, because the shard will never have its writes.
+ */
+static void on_order(const kw_node_id *sender, const unsigned char *payload, uint64_t now) {
+    uint64_t term;
+    memcpy(&term, payload, sizeof term);
+    kw_order order = {le64toh(term), *sender};
+    if (order.term == rule.order.term && !follows_order()) kw_order_follow(&rule);
+    if (!rule.order.term || order.term <= rule.order.term || !kw_rule_order(&rule, &order, now)) return;
+    apply_order();
+    if (!lacks_lease(kw_rule_status_at(&rule, now))) return;
+    bool was_calling = kw_is_calling;
+    kw_is_calling = true;
+    if (kw_server_is_in_script())
+        kw_fence_apply(false, now);
+    else
+        kw_fence_apply_if_epoch_is_new(now);
+    kw_is_calling = was_calling;
 }
 
 /* Tells all nodes that the dropped slots are back. The message is repeated, because some nodes may have missed it. */
@@ -146,9 +199,10 @@ static void on_message(rm_context *context, const char *sender_id, uint8_t type,
     kw_node_id sender = {0};
     uint64_t now = refresh();
     memcpy(sender.bytes, sender_id, KW_RULE_ID_LEN);
-    bool from_primary = strcmp(sender.bytes, kw_node_primary_id()) == 0;
+    bool from_primary = rule.replica && strcmp(sender.bytes, kw_lease_primary_id()) == 0;
     if (type == MESSAGE_REPORT && length == sizeof(report) && !rule.replica) on_report(&sender, payload, now);
     if (type == MESSAGE_STAMP && length == sizeof(uint64_t) && from_primary) on_stamp(payload, now);
+    if (type == KW_ORDER_MESSAGE && length == sizeof(uint64_t)) on_order(&sender, payload, now);
     if (type == MESSAGE_RESTORE && length == sizeof(uint32_t)) on_restore(&sender, payload);
 }
 
@@ -168,6 +222,12 @@ static void stop_replicating(void) {
     kw_lease_leave_history();
 }
 
+/* CLUSTER RESET changes the node's ID, or leaves it without the primary of its order. */
+static bool was_reset(void) {
+    return strncmp(kw_node_own_id(), rm.GetMyClusterID(), KW_RULE_ID_LEN) != 0 ||
+           (rule.order.term && !kw_rule_leads(&rule) && rm.GetClusterSize() == 1);
+}
+
 static void on_tick(rm_context *context, void *data) {
     (void)context, (void)data;
     uint64_t now = refresh();
@@ -177,10 +237,13 @@ static void on_tick(rm_context *context, void *data) {
     if (has_restarted && rule.enabled) kw_setting_prevent_elections();
     has_restarted = false;
     announce_restore();
-    if (strncmp(kw_node_own_id(), rm.GetMyClusterID(), KW_RULE_ID_LEN) != 0) { /* CLUSTER RESET HARD */
+    kw_order_announce(&rule);
+    if (kw_rule_leads(&rule) && !rule.demoted) kw_settled_slots_update();
+    if (was_reset()) {
         kw_lease_file_forget();
+        kw_identity_invalidate();
         loaded = false;
-    } else if (rule.enabled && rule.replica && !kw_node_is_listed_as_replica()) {
+    } else if (rule.enabled && (rule.replica || rule.demoted) && !kw_node_is_listed_as_replica()) {
         stop_replicating();
     } else if (rule.enabled && rule.replica) {
         send_report(now);
@@ -191,8 +254,28 @@ static void on_tick(rm_context *context, void *data) {
 
 /* ---- server events */
 
+/* A promoted server broadcasts its claim after this event, so the order is ahead of it on each link. */
 void kw_lease_on_role_change(void) {
     role_changed = true;
+    is_linked = false;
+    if (!loaded) return;
+    bool was_demoted = rule.demoted;
+    uint64_t now = refresh();
+    kw_order_announce(&rule);
+    if (rule.demoted && !was_demoted && kw_rule_status_at(&rule, now) == KW_RULE_HELD) kw_order_on_demotion(&rule);
+}
+
+void kw_lease_on_primary_link(bool is_up) {
+    is_linked = is_up;
+    if (is_up) synced_term = follows_order() ? rule.order.term : 0;
+}
+
+bool kw_lease_is_replica(void) {
+    return rule.replica;
+}
+
+bool kw_lease_rejects_role_change(rm_command *cluster) {
+    return kw_order_rejects(&rule, cluster);
 }
 
 void kw_lease_on_wait(void) {
@@ -205,16 +288,17 @@ bool kw_lease_has_started(void) {
 
 void kw_lease_enforce(void) {
     if (!is_cluster) return;
-    if (loaded && !role_changed && (rule.replica || (rule.started && rule.member_count == 0))) {
+    if (kw_takeover_is_due) kw_order_take_over_again();
+    if (loaded && !role_changed && (rule.replica || (rule.started && rule.member_count == 0 && !rule.order.term))) {
         kw_fence_lift(rule.replica); /* without reading the clock */
         return;
     }
     uint64_t now = refresh();
     kw_rule_status status = kw_rule_status_at(&rule, now);
-    if (lacks_lease(status)) {
+    if (lacks_lease(status) && !rule.demoted) {
         kw_fence_apply(status == KW_RULE_EXPIRED && kw_rule_is_waking(&rule, now), now);
     } else {
-        kw_fence_lift(rule.replica);
+        kw_fence_lift(rule.replica || rule.demoted);
     }
 }
 
@@ -227,11 +311,25 @@ bool kw_lease_allows_copy(void) {
 static bool read_ids(kw_node_id *ids, rm_string **argv, int count) {
     for (int i = 0; i < count; i++) {
         kw_text id = kw_text_of(argv[i]);
-        if (i == KW_RULE_MEMBERS_MAX || id.length != KW_RULE_ID_LEN) return false;
+        if (i == KW_ORDER_PEERS_MAX || id.length != KW_RULE_ID_LEN) return false;
         ids[i] = (kw_node_id){0};
         memcpy(ids[i].bytes, id.bytes, KW_RULE_ID_LEN);
     }
     return true;
+}
+
+typedef struct {
+    kw_node_id ids[KW_ORDER_PEERS_MAX];
+    unsigned count, members;
+} peer_list;
+
+/* Parses "count [peer ...]". */
+static bool read_peers(peer_list *peers, rm_string **argv, int argc) {
+    uint64_t members = 0;
+    bool is_valid = kw_string_to_number(argv[0], KW_RULE_MEMBERS_MAX, &members) && members < (uint64_t)argc;
+    peers->count = (unsigned)argc - 1;
+    peers->members = (unsigned)members;
+    return is_valid && read_ids(peers->ids, argv + 1, argc - 1);
 }
 
 static int reply_saved(rm_context *context, bool saved) {
@@ -240,18 +338,36 @@ static int reply_saved(rm_context *context, bool saved) {
 }
 
 static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) {
-    kw_node_id ids[KW_RULE_MEMBERS_MAX];
+    peer_list peers;
+    kw_order order = {0};
     uint64_t serial, tag, epoch;
     if (!kw_string_to_number(argv[2], UINT64_MAX, &serial) || !kw_string_to_number(argv[3], INT64_MAX, &tag) ||
-        !kw_string_to_number(argv[4], UINT64_MAX, &epoch) || !read_ids(ids, argv + 5, argc - 5))
+        !kw_string_to_number(argv[4], UINT64_MAX, &epoch) || !kw_string_to_number(argv[5], INT64_MAX, &order.term) ||
+        !read_ids(&order.primary, argv + 6, 1) || !read_peers(&peers, argv + 7, argc - 7))
         return rm.ReplyWithError(context, "ERR syntax error");
     kw_lease_rule granted = rule;
-    if (!kw_rule_grant(&granted, serial, ids, (unsigned)argc - 5, now))
+    if (!kw_rule_grant(&granted, serial, &order, peers.ids, peers.members, now))
         return rm.ReplyWithError(context, "TRYAGAIN the grant is out of date");
+    /* A replaced primary must not take its successor's epoch for one of its own that the leader knows. */
+    if (strcmp(order.primary.bytes, kw_node_own_id()) != 0) epoch = kw_lease_file_epoch();
     if (!kw_lease_file_enable(epoch)) return reply_saved(context, false);
     rule = granted;
     granted_tag = tag;
+    kw_order_set_peers(peers.ids, peers.count);
+    apply_order();
     return reply_saved(context, true);
+}
+
+static int prepare(rm_context *context, rm_string **argv, int argc) {
+    peer_list peers;
+    uint64_t term;
+    if (!kw_string_to_number(argv[2], INT64_MAX, &term) || !read_peers(&peers, argv + 3, argc - 3))
+        return rm.ReplyWithError(context, "ERR syntax error");
+    if (!rule.enabled || !kw_rule_prepare(&rule, term, peers.ids, peers.members))
+        return rm.ReplyWithError(context, "ERR this node is not a managed replica, or has a later order");
+    kw_order_set_peers(peers.ids, peers.count);
+    apply_order();
+    return rm.ReplyWithSimpleString(context, "OK");
 }
 
 static int extend(rm_context *context, rm_string **argv, uint64_t now) {
@@ -267,25 +383,23 @@ static int extend(rm_context *context, rm_string **argv, uint64_t now) {
 
 /* A replica that does not follow this primary yet has promised it nothing, although its first lease may be running. */
 static int revoke(rm_context *context, const kw_node_id *primary, uint64_t now) {
-    bool follows_other = rule.replica && strcmp(primary->bytes, kw_node_primary_id()) != 0;
+    bool follows_other = rule.replica && strcmp(primary->bytes, kw_lease_primary_id()) != 0;
     return rm.ReplyWithLongLong(context, follows_other ? KW_RULE_LEASE_MS : (long long)kw_rule_revoke(&rule, now));
 }
 
 int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
-    kw_node_id ids[KW_RULE_MEMBERS_MAX];
+    kw_node_id id;
     if (argc < 2) return rm.WrongArity(context);
     if (!is_cluster) return rm.ReplyWithError(context, "ERR This instance has cluster support disabled");
     kw_text verb = kw_text_of(argv[1]);
     uint64_t now = refresh();
-    if (kw_text_is(verb, "grant") && argc >= 5) return grant(context, argv, argc, now);
+    if (kw_text_is(verb, "grant") && argc >= 8) return grant(context, argv, argc, now);
     if (kw_text_is(verb, "extend") && argc == 6) return extend(context, argv, now);
-    if (kw_text_is(verb, "revoke") && argc == 3 && read_ids(ids, argv + 2, 1)) return revoke(context, ids, now);
-    if (kw_text_is(verb, "prepare") && read_ids(ids, argv + 2, argc - 2)) {
-        kw_rule_prepare(&rule, ids, (unsigned)argc - 2);
-        return rm.ReplyWithSimpleString(context, "OK");
-    }
+    if (kw_text_is(verb, "revoke") && argc == 3 && read_ids(&id, argv + 2, 1)) return revoke(context, &id, now);
+    if (kw_text_is(verb, "prepare") && argc >= 4) return prepare(context, argv, argc);
     if (!kw_text_is(verb, "off") || argc != 2) return rm.ReplyWithError(context, "ERR syntax error");
-    kw_rule_disable(&rule);
+    kw_rule_disable(&rule, now);
+    apply_order();
     granted_tag = 0;
     return reply_saved(context, kw_lease_file_disable());
 }
@@ -311,13 +425,17 @@ void kw_lease_print_info(rm_info_context *info) {
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
     rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count().fences);
     rm.InfoAddFieldLongLong(info, "lease_unsaved", kw_lease_file_is_unsaved());
+    rm.InfoAddFieldLongLong(info, "order_term", (long long)rule.order.term);
+    if (rule.order.term) rm.InfoAddFieldCString(info, "order_primary", rule.order.primary.bytes);
+    if (kw_node_primary_id()[0]) rm.InfoAddFieldCString(info, "followed_primary", kw_node_primary_id());
+    rm.InfoAddFieldLongLong(info, "synced_term", (long long)synced_term);
+    rm.InfoAddFieldLongLong(info, "repeated_takeovers", kw_order_takeovers());
 }
 
 void kw_lease_init(rm_context *context) {
     is_cluster = rm.GetContextFlags(context) & RM_IS_CLUSTER && rm.GetClusterNodeInfo;
     if (!is_cluster) return;
-    rm.RegisterClusterMessageReceiver(context, MESSAGE_REPORT, on_message);
-    rm.RegisterClusterMessageReceiver(context, MESSAGE_STAMP, on_message);
-    rm.RegisterClusterMessageReceiver(context, MESSAGE_RESTORE, on_message);
+    for (int type = MESSAGE_REPORT; type <= KW_ORDER_MESSAGE; type++)
+        rm.RegisterClusterMessageReceiver(context, (uint8_t)type, on_message);
     rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
 }

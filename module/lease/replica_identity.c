@@ -1,5 +1,5 @@
 /*
- * A replica names the primary that it expects in its replication handshake. The node that it reaches closes the
+ * A replica names the primary of its order in its replication handshake. The node that it reaches closes the
  * connection unless that ID is its own. A diverged replica also names the newest release that it may copy.
  */
 #include "module/lease/replica_identity.h"
@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "module/lease/divergence.h"
+#include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
@@ -25,9 +26,9 @@ void kw_identity_announce(void) {
     stale = false;
     char note[RM_NODE_ID_LENGTH + 16];
     if (kw_node_primary_id()[0] && kw_lease_file_is_diverged())
-        snprintf(note, sizeof note, "%s/%d", kw_node_primary_id(), kw_divergence_newest_source());
+        snprintf(note, sizeof note, "%s/%d", kw_lease_primary_id(), kw_divergence_newest_source());
     else
-        snprintf(note, sizeof note, "%s", kw_node_primary_id());
+        snprintf(note, sizeof note, "%s", kw_lease_primary_id());
     if (kw_replication_set_note(note)) return;
     rm.Log(kw_context, "warning",
            "This replica could copy another node that takes over its primary's address. Do not rename the CONFIG "
@@ -45,8 +46,7 @@ static bool refuse(kw_text id, const char *why) {
 
 static bool accepts(kw_text note) {
     kw_text limit = kw_text_from(note, RM_NODE_ID_LENGTH);
-    if (memcmp(note.bytes, kw_node_own_id(), RM_NODE_ID_LENGTH) != 0)
-        return refuse(note, "which had this node's address before");
+    if (memcmp(note.bytes, kw_node_own_id(), RM_NODE_ID_LENGTH) != 0) return refuse(note, "which is not this node");
     if (kw_text_skip(&limit, "/") && !kw_divergence_may_copy(limit))
         return refuse(note, "because the replica has diverged. Run `keyway-cli status` for the fix");
     return true;

@@ -1,4 +1,4 @@
-/* Keeps a replica from copying a node that has taken over its primary's address. */
+/* Keeps a replica from copying a node that has taken over its primary's address, or claims its slots. */
 #pragma once
 
 #include "module/server/api.h"

@@ -14,6 +14,9 @@
  *
  * A restarted process may have lost data, so only the leader starts its lease.
  *
+ * The node's role comes from an order, which names the shard's primary for a term. The server's gossip can make the
+ * node follow another one, but that changes neither its lease nor its promises. Without an order, gossip decides.
+ *
  * No clock, I/O or allocation. Times are milliseconds on the node's own monotonic clock, and are never 0.
  */
 #pragma once
@@ -43,6 +46,11 @@ typedef struct {
 } kw_node_id;
 
 typedef struct {
+    uint64_t term; /* 0 if there is no order */
+    kw_node_id primary;
+} kw_order;
+
+typedef struct {
     kw_node_id id;
     uint64_t promised_ms; /* the latest stamp that it has echoed */
     uint64_t copied_ms;   /* it has the writes up to this time */
@@ -53,6 +61,12 @@ typedef struct {
     bool enabled, started, replica;
     uint64_t serial; /* changes with each grant, so that a delayed one has no effect */
     uint64_t ran_ms, woke_ms;
+
+    kw_node_id self;
+    kw_order order;
+    uint64_t prepared_term; /* a promotion makes this replica the primary of that term; or 0 */
+    bool demoted;           /* it is the primary of its order, but the server has become a replica */
+    uint64_t step_down_ms;  /* a primary whose order names another node has no lease from then on */
 
     /* As a primary. On a replica, the members are those that it will have once it is promoted. */
     kw_rule_member members[KW_RULE_MEMBERS_MAX];
@@ -69,10 +83,16 @@ typedef struct {
     uint64_t promise_end_ms, revoked_until_ms;
 } kw_lease_rule;
 
-/* Initializes the state of a new process. `enabled` is as it was before a restart, and `serial` is random. */
-void kw_rule_init(kw_lease_rule *rule, bool enabled, bool replica, uint64_t serial, uint64_t now_ms);
-/* Call it when the node is promoted, is demoted, or starts to follow another primary. */
+/*
+ * Initializes the state of a new process. `saved` is the order from before a restart, or NULL if the rule was not
+ * enabled. `replica` is the server's role, and `serial` is random.
+ */
+void kw_rule_init(kw_lease_rule *rule, const kw_node_id *self, const kw_order *saved, bool replica, uint64_t serial,
+                  uint64_t now_ms);
+/* Call it when the server is promoted, is demoted, or starts to follow another primary. */
 void kw_rule_change_role(kw_lease_rule *rule, bool replica, uint64_t now_ms);
+/* Returns true if the node has an order that names itself. */
+bool kw_rule_leads(const kw_lease_rule *rule);
 /* Records that the process is running. A long gap between calls is a stall. */
 void kw_rule_run(kw_lease_rule *rule, uint64_t now_ms);
 kw_rule_status kw_rule_status_at(const kw_lease_rule *rule, uint64_t now_ms);
@@ -82,10 +102,17 @@ bool kw_rule_is_waking(const kw_lease_rule *rule, uint64_t now_ms);
 /* ---- commands of the metadata leader; `ids` has at most KW_RULE_MEMBERS_MAX entries */
 
 /*
- * Enables the rule and replaces the members. Returns false, and changes nothing, if `serial` is out of date, or if the
- * status is KW_RULE_WAITING and there are members. The leader must first give up the copies of the earlier process.
+ * Accepts an order, which the primary that it names may also pass on. A term of 0 withdraws the order. Returns false,
+ * and changes nothing, if the node has a later one, or if it names this replica, which needs kw_rule_prepare().
  */
-bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, unsigned count, uint64_t now_ms);
+bool kw_rule_order(kw_lease_rule *rule, const kw_order *order, uint64_t now_ms);
+/*
+ * Enables the rule, accepts the order, and replaces the members if it names this node, even with a term of 0. Returns
+ * false, and changes nothing, if `serial` or the order is out of date, or if the status is KW_RULE_WAITING and there
+ * are members. The leader must first give up the copies of the earlier process.
+ */
+bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_order *order, const kw_node_id *ids, unsigned count,
+                   uint64_t now_ms);
 /*
  * Renews the lease on behalf of a member, from `stamp` on. Returns false, and changes nothing, if `serial` is out of
  * date. The leader must first make sure that the member is promoted only after that lease, and with the writes up to
@@ -94,14 +121,17 @@ bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, 
  */
 bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, uint64_t stamp, long long offset,
                     uint64_t now_ms);
-/* Sets the members that a replica will have once it is promoted. Does nothing on a primary. */
-void kw_rule_prepare(kw_lease_rule *rule, const kw_node_id *ids, unsigned count);
+/*
+ * Sets the term and the members that a replica will have once it is promoted. Returns false, and changes nothing, on a
+ * primary, or if the term is out of date. A term of 0 withdraws the order.
+ */
+bool kw_rule_prepare(kw_lease_rule *rule, uint64_t term, const kw_node_id *ids, unsigned count);
 /*
  * Stops the replica from renewing its promise for a short time, and returns the rest of the promise in milliseconds.
  * After a result of 0, the primary has no lease for at least one more second.
  */
 uint64_t kw_rule_revoke(kw_lease_rule *rule, uint64_t now_ms);
-void kw_rule_disable(kw_lease_rule *rule);
+void kw_rule_disable(kw_lease_rule *rule, uint64_t now_ms);
 
 /* ---- the primary */
 
@@ -111,6 +141,8 @@ void kw_rule_sample(kw_lease_rule *rule, long long offset, uint64_t now_ms);
 void kw_rule_on_report(kw_lease_rule *rule, const kw_node_id *sender, uint64_t echo, long long offset, uint64_t now_ms);
 /* Returns true if the member endangers the lease, so that the leader should remove it. */
 bool kw_rule_is_overdue(const kw_lease_rule *rule, unsigned member, uint64_t now_ms);
+/* Returns true if the server may be promoted. A demoted primary gains no lease by that. */
+bool kw_rule_may_take_over(const kw_lease_rule *rule);
 /* Returns true if replicas may copy the node: it has not restarted, and no member can have replaced it. */
 bool kw_rule_may_be_copied(const kw_lease_rule *rule, uint64_t now_ms);
 

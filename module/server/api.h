@@ -83,6 +83,7 @@ enum {
     RM_IS_REPLICA = 1 << 3,
     RM_IS_CLUSTER = 1 << 5,
     RM_HAS_AOF = 1 << 6,
+    RM_IS_REPLICATED = 1 << 12,
     RM_IS_LOADING = 1 << 13,
     RM_USES_RESP3 = 1 << 22
 };
@@ -91,6 +92,7 @@ enum { RM_ON_LIST = 1 << 4, RM_ON_ZSET = 1 << 7, RM_ON_LOADED = 1 << 12, RM_ON_N
 enum { RM_NODE_REPLICA = 1 << 2 };
 enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_SHUTDOWN = 5 };
 enum { RM_EVENT_CRON = 8, RM_EVENT_MODULE = 9, RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
+enum { RM_EVENT_PRIMARY_LINK = 7, RM_LINK_UP = 0 };
 enum { RM_EVENT_REDIS_MIGRATION = 18, RM_EVENT_VALKEY_MIGRATION = 19 };
 enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4, RM_REDIS_IMPORT_COMPLETED = 2 };
 enum { RM_CLIENT_IN_MULTI = 1 << 5, RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1 };
@@ -192,6 +194,8 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, InfoAddFieldCString, rm_info_context *, const char *, const char *)                                         \
     X(int, InfoAddFieldLongLong, rm_info_context *, const char *, long long)                                           \
     X(int, GetServerVersion, void)                                                                                     \
+    X(size_t, GetClusterSize, void)                                                                                    \
+    X(int, EventLoopAddOneShot, void (*)(void *), void *)                                                              \
     X(const char *, GetMyClusterID, void)                                                                              \
     X(int, GetClusterNodeInfo, rm_context *, const char *, char *, char *, int *, int *)                               \
     X(int, SendClusterMessage, rm_context *, const char *, uint8_t, const char *, uint32_t)                            \

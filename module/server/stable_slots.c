@@ -1,6 +1,7 @@
 /* Reads the node table between commands, and only when no command that could change it is still waiting to run. */
 #include "module/server/stable_slots.h"
 
+#include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
 #include "module/server/clients.h"
 #include "module/server/node_table.h"
@@ -11,7 +12,8 @@ enum {
     MIN_LOOKUPS = 128, /* between two snapshots; one costs about as much as asking for that many slots */
 };
 
-static kw_slot_set stable, exporting;
+static kw_slot_set stable, exporting, settled;
+static bool is_settled;       /* `settled` is valid */
 static bool is_valid;         /* `stable` is */
 static bool may_have_pending; /* a command that changes slots has passed the filter, and may not have run */
 static uint64_t refreshed_us;
@@ -27,7 +29,7 @@ void kw_stable_slots_expire(void) {
 }
 
 void kw_stable_slots_forget(void) {
-    is_valid = false;
+    is_valid = is_settled = false;
 }
 
 void kw_stable_slots_on_command(kw_text subcommand) {
@@ -35,12 +37,12 @@ void kw_stable_slots_on_command(kw_text subcommand) {
                                         "nodes",           "shards",        "slots"};
     for (size_t i = 0; i < sizeof reads / sizeof *reads; i++)
         if (kw_text_is(subcommand, reads[i])) return;
-    is_valid = false;
+    is_valid = is_settled = false;
     may_have_pending = true;
 }
 
 void kw_stable_slots_on_job(const kw_slot_set *slots, bool is_exporting) {
-    is_valid = false;
+    is_valid = is_settled = false;
     for (size_t i = 0; i < sizeof slots->bits; i++)
         exporting.bits[i] =
             (uint8_t)(is_exporting ? exporting.bits[i] | slots->bits[i] : exporting.bits[i] & ~slots->bits[i]);
@@ -55,6 +57,19 @@ static bool take_snapshot(void) {
         stable.bits[i] =
             table.own.bits[i] & (uint8_t) ~(table.migrating.bits[i] | table.importing.bits[i] | exporting.bits[i]);
     return true;
+}
+
+const kw_slot_set *kw_settled_slots(void) {
+    return is_settled ? &settled : NULL;
+}
+
+void kw_settled_slots_update(void) {
+    kw_node_table table;
+    if (is_settled || !kw_slots_are_empty(&exporting) || kw_atomic_is_importing() ||
+        !kw_node_table_read(&table, 0, NULL))
+        return;
+    settled = table.own;
+    is_settled = kw_slots_are_empty(&table.migrating) && kw_slots_are_empty(&table.importing);
 }
 
 void kw_stable_slots_tick(void) {

@@ -23,3 +23,7 @@ void kw_stable_slots_on_command(kw_text subcommand);
 void kw_stable_slots_on_job(const kw_slot_set *slots, bool is_exporting);
 /* Takes a new snapshot if one is due. Call it from the periodic timer. */
 void kw_stable_slots_tick(void);
+
+/* Returns all of this primary's slots, or NULL if some are migrating, or may have changed since the last update. */
+const kw_slot_set *kw_settled_slots(void);
+void kw_settled_slots_update(void);

@@ -782,6 +782,8 @@ class Cluster:
         self.wait_ok()
         if self.replicas:
             wait_until(self._replicas_listed, 30, "CLUSTER SLOTS to list every replica")
+        if self.replicas > 1:
+            wait_until(lambda: all(len(node("CLUSTER", "SHARDS")) == n for node in self.nodes), 30, "the nodes to agree on the shards")
 
     def _replicas_listed(self):
         return all(len(r) == 3 + self.replicas for node in self.nodes for r in node("CLUSTER", "SLOTS"))
@@ -934,7 +936,10 @@ class Cluster:
             if self.current_owner(self.shard_slot(shard)) not in (None, old):
                 return True
             if time.monotonic() > retry_at:
-                replica("CLUSTER", "FAILOVER")
+                if replica.info("keyway").get("keyway_order_primary"):
+                    subprocess.run([_CLI, "failover", "offline", replica.addr], check=True)
+                else:
+                    replica("CLUSTER", "FAILOVER")
                 retry_at = time.monotonic() + 6
             return False
 

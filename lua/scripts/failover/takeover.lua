@@ -5,77 +5,60 @@
 -- ARGV[1]  deadline
 -- ARGV[2]  the run ID that the node must still have
 -- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (meta/failover/migration_handover.h)
--- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES": the highest known epoch, the shard's slots, and the slots of other shards
+-- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES ,IDS": the highest known epoch, the shard's slots, the slots of other shards,
+--          and the nodes whose claims cannot have changed those
 --#include ../deadline
+--#include slot_ranges
 
 if not redis.call('INFO', 'server'):find(ARGV[2], 1, true) then
   return redis.error_reply('ERR restarted')
 end
 local step, target, window = ARGV[3]:match('^(%a+) (%S+) (.*)$')
-local known_epoch, expected_count, expected_slots, other_slots = ARGV[4]:match('^(%d+) (%d+) (%S*) (%S*)$')
+local known_epoch, expected_count, expected_slots, other_slots, outranked =
+  ARGV[4]:match('^(%d+) (%d+) (%S*) (%S*) (%S*)$')
 local OWN_SLOTS = 'myself[^\n]*connected([^\n]*)'
-
-local function for_each_slot(ranges, visit)
-  for first, last in ranges:gmatch('[ ,](%d+)%-?(%d*)') do
-    for slot = tonumber(first), tonumber(last) or tonumber(first) do
-      visit(slot)
-    end
-  end
-end
-
--- A replica may run DELSLOTS, but not SETSLOT.
-local function unassign(slots)
-  for slot in slots:gmatch('%d+') do
-    redis.pcall('CLUSTER', 'DELSLOTS', slot)
-  end
-end
+local state = redis.call('INFO', 'keyway')
+local ordered = state:match('keyway_order_primary:(%x+)')
+local is_stray = ordered and ordered ~= state:match('keyway_followed_primary:(%x+)') -- it follows a stale claim
 
 -- Unassigns the slots that the promotion would take from other shards.
 local function forget_foreign_slots()
-  unassign(step == 'claim' and window or '')
-  local nodes, claimed = '\n' .. redis.call('CLUSTER', 'NODES'), {}
+  unassign(set_of(step == 'claim' and window or ''))
+  local nodes, claimed, foreign = '\n' .. redis.call('CLUSTER', 'NODES'), {}, {}
   local function claim(slot)
     claimed[slot] = true
   end
   local primary = nodes:match('myself,slave%S* (%x+)') or 'none'
   local epoch, slots = nodes:match('\n' .. primary .. ' [^\n]- (%d+) %a*connected([^\n]*)')
-  if epoch and tonumber(epoch) <= tonumber(known_epoch) then
+  if epoch and (tonumber(epoch) <= tonumber(known_epoch) or is_stray) then
     for_each_slot(slots, claim)
   end
   for_each_slot(nodes:match(OWN_SLOTS) or '', claim)
-  for_each_slot(next(claimed) and other_slots or '', function(slot)
-    if claimed[slot] then
-      redis.pcall('CLUSTER', 'DELSLOTS', slot)
-    end
+  for_each_slot_in(claimed, next(claimed) and other_slots or '', function(slot)
+    foreign[slot] = true
   end)
+  unassign(foreign)
 end
 
--- Takes the expected slots that the promotion missed, unless their owner has a newer epoch. Returns their number.
-local function add_missing_slots()
-  local nodes, settled, own_count, added = redis.call('CLUSTER', 'NODES'), {}, 0, 0
-  for_each_slot(nodes:match(OWN_SLOTS), function(slot)
-    settled[slot] = true
-    own_count = own_count + 1
-  end)
-  if own_count >= tonumber(expected_count) then
-    return 0
-  end
-  for epoch, slots in nodes:gmatch(' (%d+) %a*connected([^\n]*)') do
-    if tonumber(epoch) > tonumber(known_epoch) then
+-- Returns the expected slots that the promotion would miss, and their number. Another shard keeps those that a
+-- migration outside Keyway has just moved there.
+local function find_missing_slots()
+  local nodes, settled, missing, count = redis.call('CLUSTER', 'NODES'), {}, {}, 0
+  local primary = nodes:match('myself,slave%S* (%x+)')
+  for line in nodes:gmatch('[^\n]+') do
+    local id, epoch, slots = line:match('^(%x+) .- (%d+) %a*connected(.*)')
+    if id and (id == primary or tonumber(epoch) > tonumber(known_epoch) and not outranked:find(id, 1, true)) then
       for_each_slot(slots, function(slot)
         settled[slot] = true
       end)
     end
   end
-  for_each_slot(expected_slots, function(slot)
+  for_each_slot(primary and expected_slots or '', function(slot)
     if not settled[slot] then
-      redis.pcall('CLUSTER', 'DELSLOTS', slot)
-      if not redis.pcall('CLUSTER', 'ADDSLOTS', slot).err then
-        added = added + 1
-      end
+      missing[slot], count = true, count + 1
     end
   end)
-  return added
+  return missing, count
 end
 
 -- Marks the window as migrating again, unless a transaction has a lock in it. In that case, the target has never imported
@@ -136,7 +119,7 @@ local function find_undecided_slots()
 end
 
 -- The replication stream may have reported an atomic takeover that this node has missed on the cluster bus.
-local is_taken = redis.call('INFO', 'keyway'):match('keyway_taken_window:(%d+)') == target
+local is_taken = state:match('keyway_taken_window:(%d+)') == target
 local undecided = step == 'import' and redis.SERVER_NAME == 'valkey' and find_undecided_slots() or ''
 if step == 'import' and is_taken then
   expected_slots, expected_count = expected_slots .. ' ' .. window, expected_count + select(2, window:gsub('%d+', ''))
@@ -145,19 +128,21 @@ elseif step == 'export' and is_taken then
 elseif (step == 'import' or step == 'export') and undecided == '' then
   step = 'none'
 end
-unassign(undecided)
+unassign(set_of(undecided))
 forget_foreign_slots()
 if needs_election() then
   redis.call('CLUSTER', 'FAILOVER', 'FORCE') -- even without votes, this raises the highest epoch for the next TAKEOVER
   return redis.status_reply('ELECTION')
 end
+local missing, added = find_missing_slots()
+unassign(missing) -- Valkey would delete their keys if its table gave them to another node
 -- A promotion deletes the keys of an unfinished import. The server would then replicate the command as a write.
 redis.set_repl(redis.REPL_NONE)
 local reply = redis.call('CLUSTER', 'FAILOVER', 'TAKEOVER')
 redis.set_repl(redis.REPL_ALL)
-unassign(undecided)
+unassign(set_of(undecided))
 forget_foreign_slots() -- Valkey has taken those in which it has keys
-local added = add_missing_slots()
+take(missing)
 if step == 'open' then
   reopen_window()
 elseif step == 'accept' then

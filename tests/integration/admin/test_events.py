@@ -144,14 +144,14 @@ class Deployment(EventsTest):
         start, old, counts = self.last_id(), self.primaries()[2], [self.failovers(2, kind) for kind in ("planned", "external")]
         new = json.loads(self.cli("failover", 2, "--json").stdout)["primary"]
         self.wait_in_sync()
-        self.node(old)("CLUSTER", "FAILOVER", "TAKEOVER")
-        self.wait_message(start, "Keyway did not start")
+        self.cli("failover", "offline", old)
+        self.wait_message(start, "The metadata service did not start")
         self.assertEqual(
             self.messages(start, "--type", "failover", "--shard", 2),
             [
                 "Started a planned failover of shard 2, whose primary is %s." % old,
                 "Promoted %s in shard 2 to replace %s in a planned failover." % (new, old),
-                "%s replaced %s as the primary of shard 2. Keyway did not start this failover." % (old, new),
+                "%s replaced %s as the primary of shard 2. The metadata service did not start this failover." % (old, new),
             ],
         )
         self.assertEqual(self.messages(start, "--type", "failover", "--shard", 1), [])

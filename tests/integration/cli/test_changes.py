@@ -98,6 +98,7 @@ class Changes(AttachedTest):
             "shard remove": [2],
             "reshard": ["--slots", 5, "--from", 1, "--to", 2],
             "rebalance": ["--weights", "1=2"],
+            "failover offline": [self.cluster.replicas_of(self.first)[0].addr if node == self.first.addr else node],
             "ops pause": [],
             "ops resume": [],
             "ops cancel": [],

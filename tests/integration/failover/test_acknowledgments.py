@@ -29,7 +29,7 @@ class Acknowledgments(harness.ProxyTest):
         self.addCleanup(self.cluster.stop)
         self.primary, self.replica = self.cluster.nodes
         for node in self.cluster.nodes:
-            wait_until(lambda: node("KW.LEASE", "GRANT", node.info("keyway")["keyway_lease_serial"], 1, 1) == b"OK", what="a lease file")
+            wait_until(lambda: node("KW.LEASE", "GRANT", node.info("keyway")["keyway_lease_serial"], 1, 1, 0, node.id, 0) == b"OK", what="a lease file")
         wait_until(lambda: self.replica.info("keyway")["keyway_lacks_aof"] == "0", 30, "the replica to rewrite its file")
         self.c = self.primary.client()
         self.addCleanup(self.c.close)

@@ -16,6 +16,7 @@ import pytest
 import harness
 from harness import ReplyError, wait_until
 from meta_harness import FROZEN_IS_LOST, SECRET, MetaCluster, pairs
+from stale_claims import capture_heartbeat
 
 LEASE_S = 1.8
 WRITES = 200
@@ -203,7 +204,7 @@ class Lease(Base):
         other, slot = self.cluster.nodes[1], harness.slot_of(self.key)
         self.drop_and_restore_slots()
         self.service.kill()
-        heartbeat = self.capture_heartbeat()
+        heartbeat = capture_heartbeat(self.primary)
         other("CLUSTER", "SETSLOT", slot, "IMPORTING", self.primary.id)
         with other.client() as direct:
             direct.ok("ASKING")
@@ -214,13 +215,6 @@ class Lease(Base):
             bus.sendall(heartbeat)
             bus.recv(1)
         self.assertEqual(other("GET", self.key), b"moved")
-
-    def capture_heartbeat(self):
-        with socket.create_server((harness.HOST, 0)) as listener:
-            self.primary("CLUSTER", "MEET", harness.HOST, 1, listener.getsockname()[1])
-            with listener.accept()[0] as bus:
-                header = bus.recv(8, socket.MSG_WAITALL)
-                return header + bus.recv(int.from_bytes(header[4:], "big") - len(header), socket.MSG_WAITALL)
 
     def test_a_replaced_primary_restarts_with_a_higher_epoch(self):
         self.primary.kill()
@@ -317,7 +311,7 @@ class Lease(Base):
 
     def test_a_demoted_primary_receives_its_own_earlier_message(self):
         """A node that restarts at another node's former address sends its messages for that node to itself."""
-        message = self.capture_heartbeat()
+        message = capture_heartbeat(self.primary)
         self.service.keyway("FAILOVER", self.primary.id)
         with socket.create_connection((harness.HOST, self.primary.bus_port)) as bus:
             bus.sendall(message)

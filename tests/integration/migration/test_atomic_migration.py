@@ -225,6 +225,8 @@ class Faults:
         self.target.kill()
         replica.thaw()
         resume_leader()
+        wait_until(lambda: replica("ROLE")[0] == b"master", 60, "the failover")
+        self.target.start()
         self.finish()
         self.assertEqual(self.c("EXISTS", *large), len(large))
         self.assertEqual(replica("GET", self.tag), b"resumed")
@@ -506,6 +508,8 @@ class Faults:
         wait_until(lambda: "has not reported the outcome" in leader.log(), 30, "the failover to be held back")
         self.assertEqual(successor("ROLE")[0], b"slave")
         self.target.thaw()
+        wait_until(lambda: successor("ROLE")[0] == b"master", 60, "the failover")
+        self.source.start()
         self.finish()
 
     def test_promotion_is_not_replicated(self):
@@ -532,6 +536,7 @@ class Faults:
                 stream += received
         self.assertRegex(stream, rb"(?s)^\+CONTINUE.*(TRIMSLOTS|%s)" % self.names[0].encode())
         self.assertNotIn(b"FAILOVER", stream)
+        self.target.start()
         self.source("CONFIG", "SET", "rdb-key-save-delay", 0)
         self.delay_handover(False)
         self.finish()

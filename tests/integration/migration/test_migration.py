@@ -471,15 +471,16 @@ class Migration(harness.ProxyTest):
         self.fail_primary_and_reshard(Server.kill, rejoin, follows=False)
 
     def fail_primary_and_reshard(self, leave, rejoin, follows=True):
-        """Fails a primary and migrates its shard's slots before it returns, so Redis leaves it an empty primary."""
+        """Another tool migrates slots before a failed primary returns, so Redis leaves it an empty primary."""
         old, other, third = self.primaries()
         node = next(node for node in self.cluster.nodes if node.addr == old["address"])
         leave(node)
         wait_until(lambda: old["id"] not in [primary["id"] for primary in self.primaries()], 30, "the failover")
         fresh = next(primary for primary in self.primaries() if primary["id"] not in (other["id"], third["id"]))
         for source, target in ((fresh, other), (third, fresh)):
-            code, out, err = self.cli("reshard", "--slots", "10", "--from", source["id"], "--to", target["id"])
-            self.assertEqual((code, err), (0, ""), out)
+            slot = self.slots_of(source)[-1]
+            self.cluster.migrate_slot(slot, self.cluster.by_id(target["id"]))
+            wait_until(lambda: slot in self.slots_of(target), 30, "the map to show the migration")  # noqa: B023
         rejoin(node)
         if follows:
             wait_until(lambda: node.info("replication").get("master_link_status") == "up", 30, "the old primary to follow the new one")
@@ -683,8 +684,14 @@ class Migration(harness.ProxyTest):
 
         self.survive(kill)
 
+    def replace(self, node):
+        """The open window finishes without the node, and the next one waits for it."""
+        node.kill()
+        wait_until(lambda: "former primary " + node.addr in repr(self.meta.leader().keyway("OPS")), 60, "the migration to wait")
+        node.start()
+
     def test_target_dies(self):
-        self.survive(lambda _, target: target.kill())
+        self.survive(lambda _, target: self.replace(target))
 
     def test_source_dies(self):
-        self.survive(lambda source, _: source.kill())
+        self.survive(lambda source, _: self.replace(source))

@@ -59,8 +59,8 @@ static const struct {
     {"cluster", "Cluster"},
 };
 
-static const char by_one_key[] = "Shard of its key";
-static const char by_keys[] = "Shard of its keys";
+static const char by_one_key[] = "Key's shard";
+static const char by_keys[] = "Keys' shard";
 
 static const char *const routing_names[] = {
     [KW_SERVE_SPLIT_GET] = "Split by slot; values are returned in key order",
@@ -70,9 +70,9 @@ static const char *const routing_names[] = {
     [KW_SERVE_SHARDS] = "All shards",
     [KW_SERVE_ANY] = "Any shard",
     [KW_SERVE_SLOT] = "Shard of the given slot",
-    [KW_SERVE_BLOCKING] = "Shard of its keys, on a dedicated connection",
+    [KW_SERVE_BLOCKING] = "Keys' shard, on a dedicated connection",
     [KW_SERVE_PUBLISH] = "Shard of the channel",
-    [KW_SERVE_WATCH] = "Shard of its keys, on a dedicated connection until EXEC or UNWATCH",
+    [KW_SERVE_WATCH] = "Keys' shard, on a dedicated connection until EXEC or UNWATCH",
 };
 
 static const char *find_text(const struct text *texts, size_t count, const char *name) {

@@ -24,8 +24,8 @@ INTRO("This page lists how Keyway routes each command, and how it differs from a
       "For differences that apply to many commands, see [Limitations and differences from Redis](limitations.md). For\n"
       "`KEYWAY`, `LOCK`, `SESSION` and `FENCED`, see [Keyway commands](keyway-commands.md).")
 INTRO("The Routing column describes database 0:")
-INTRO("- **Shard of its key:** the proxy forwards the command to the shard that owns the key's slot.\n"
-      "- **Shard of its keys:** the same, and all keys must be in one slot unless you enable\n"
+INTRO("- **Key's shard:** the proxy forwards the command to the shard that owns the key's slot.\n"
+      "- **Keys' shard:** the same, and all keys must be in one slot unless you enable\n"
       "  [cross-slot operations](../develop/cross-slot.md).\n"
       "- **Split by slot:** the proxy sends one command per slot and merges the replies.\n"
       "- **All shards:** the proxy sends the command to every primary and merges the replies.\n"

@@ -44,6 +44,11 @@ uint64_t __wrap_kw_clock_ms(void) {
     return sim.now_ms;
 }
 
+uint64_t __wrap_kw_clock_wall_us(void);
+uint64_t __wrap_kw_clock_wall_us(void) {
+    return sim.now_ms * 1000;
+}
+
 /* jemalloc's calloc zeroes large blocks by returning them to the kernel, which would dominate the run time. */
 void *__wrap_kw_calloc(size_t count, size_t size);
 void *__wrap_kw_calloc(size_t count, size_t size) {
@@ -162,7 +167,7 @@ static void no_bump(struct plan_input *plan_input) {
 
 static void kill_primary(void), kill_primaries_quickly(void), lose_successor(void), restart_unobserved(void);
 static void kill_behind_stalled_replica(void), delay_grants(void), freeze_primary(void), request_planned(void);
-static void hide_behind_frozen_replica(void);
+static void hide_behind_only_replica(void), resume_with_claim(void), abandon_successor(void);
 
 /* Each run for a rule starts with its `fault`, which saves thousands of seeds. */
 static const struct rule {
@@ -173,9 +178,9 @@ static const struct rule {
 } rules[] = {
     {"members", kill_behind_stalled_replica, no_membership, NO_DEFECT},
     {"owed-offset", kill_behind_stalled_replica, no_owed_offset, NO_DEFECT},
-    {"extension", hide_behind_frozen_replica, no_extension_wait, NO_DEFECT},
+    {"extension", hide_behind_only_replica, no_extension_wait, NO_DEFECT},
     {"revoke", freeze_primary, no_revoke, NO_DEFECT},
-    {"one-replica", lose_successor, unresponsive_is_dead, NO_DEFECT},
+    {"one-replica", abandon_successor, unresponsive_is_dead, NO_DEFECT},
     {"offsets", kill_primary, no_offsets, NO_DEFECT},
     {"resume-late", request_planned, early_resume, NO_DEFECT},
     {"bump", kill_primaries_quickly, no_bump, NO_DEFECT},
@@ -183,6 +188,11 @@ static const struct rule {
     {"no-copy", restart_unobserved, NULL, COPIES_FENCED},
     {"serial", delay_grants, NULL, IGNORES_SERIAL},
     {"prepare", kill_primary, NULL, IGNORES_PREPARE},
+    {"copy-ordered", resume_with_claim, NULL, COPIES_CLAIMANT},
+    {"never-adopt", resume_with_claim, NULL, ADOPTS_ROLES},
+    {"take-over-again", resume_with_claim, NULL, STAYS_DEMOTED},
+    {"void-term", abandon_successor, NULL, REUSES_TERM},
+    {"record-order", abandon_successor, NULL, IGNORES_UNRECORDED},
 };
 
 static const struct rule *disabled_rule;
@@ -193,6 +203,23 @@ bool __wrap_kw_failover_may_keep(const struct kw_failover_input *world, unsigned
     struct kw_failover_input input = *world;
     input.durable = sim.durable;
     return sim.defect == KEEPS_ANY_PRIMARY || __real_kw_failover_may_keep(&input, primary);
+}
+
+struct kw_map *__real_kw_map_abandon(const struct kw_map *map, unsigned to);
+struct kw_map *__wrap_kw_map_abandon(const struct kw_map *map, unsigned to);
+struct kw_map *__wrap_kw_map_abandon(const struct kw_map *map, unsigned to) {
+    struct kw_map *fresh = __real_kw_map_abandon(map, to);
+    int primary = map->nodes[to].primary_index;
+    if (sim.defect == REUSES_TERM) fresh->nodes[primary].term = map->nodes[primary].term;
+    return fresh;
+}
+
+bool __real_kw_failover_find_order(struct kw_failover_next *next, const struct kw_failover_input *world);
+bool __wrap_kw_failover_find_order(struct kw_failover_next *next, const struct kw_failover_input *world);
+bool __wrap_kw_failover_find_order(struct kw_failover_next *next, const struct kw_failover_input *world) {
+    if (sim.defect == IGNORES_UNRECORDED || !__real_kw_failover_find_order(next, world)) return false;
+    sim.accepted_orders |= 1U << node_index(world->nodes[next->node].id);
+    return true;
 }
 
 void __real_kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *world);
@@ -293,7 +320,11 @@ void check_map(void) {
         uint64_t epoch = sim.epochs[shard];
         sim.epochs[shard] = sim.map->nodes[index].config_epoch;
         if (node == sim.primary[shard]) continue;
-        if (sim.reliable && sim.shards > 1 && sim.map->nodes[index].config_epoch <= epoch) {
+        /* An accepted order keeps the old epoch in the map. A stale claim outbids the successor by design. */
+        uint64_t new_epoch = sim.accepted_orders >> node & 1 ? sim.nodes[node].epoch : sim.epochs[shard];
+        bool is_outbid = sim.nodes[sim.primary[shard]].stale_epoch >= new_epoch;
+        sim.accepted_orders &= ~(1U << node);
+        if (sim.reliable && sim.shards > 1 && new_epoch <= epoch && !is_outbid) {
             sim_fail("a new primary's epoch did not increase");
         }
         sim_trace("  = map: node %d is the primary of shard %u, epoch %llu", node, shard,
@@ -312,7 +343,7 @@ void check_map(void) {
 /* Returns true if no node is known to have the shard's data, so that an operator must decide. */
 static bool needs_operator(int shard) {
     const struct node *primary = &sim.nodes[sim.primary[shard]];
-    bool lost = !is_running(sim.primary[shard]) || primary->wiped || !primary->primary;
+    bool lost = !is_running(sim.primary[shard]) || primary->wiped || (!primary->primary && !primary->rule.demoted);
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         long long owed_offset = sim.map->nodes[kw_map_find(sim.map, sim.nodes[i].id)].owed_offset;
         if (sim.nodes[i].shard == shard && is_member(i) && node_is_eligible(i) && node_offset(i) + 1 >= owed_offset)
@@ -499,6 +530,21 @@ static void hide_behind_frozen_replica(void) {
     sim_post(NONE, ms - 200 + sim_pick(400), on_isolate, sim.primary[sim.nodes[nth].shard], 0, 0);
 }
 
+/* The same in every idle shard that has one replica, since only such a member may lag. */
+static void hide_behind_only_replica(void) {
+    sim.reliable = sim.writes = false;
+    sim.faults += sim.shards;
+    for (unsigned shard = 0; shard < sim.shards; shard++) {
+        int primary = sim.primary[shard], replica = primary + 1;
+        unsigned ms = 1000 + sim_pick(2500);
+        if (sim.nodes[primary].rule.member_count != 1) continue;
+        node_freeze(replica);
+        sim.nodes[replica].host_is_down = false;
+        sim_post(NONE, ms, on_thaw, replica, 0, 0);
+        sim_post(NONE, ms - sim_pick(200), on_isolate, primary, 0, 0);
+    }
+}
+
 /* The primary is back before a leader notices. */
 static void restart_unobserved(void) {
     int nth = pick_primary();
@@ -523,6 +569,40 @@ static void isolate_successor(int nth) {
 static void lose_successor(void) {
     sim.at_takeover = isolate_successor;
     (sim_pick(2) ? kill_primary : freeze_primary)();
+}
+
+/* Waits until the node has a successor. */
+static void claim_once_replaced(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    const struct node *node = &sim.nodes[nth];
+    const struct promotion *last = &sim.promotions[node->shard];
+    if (sim.healed || !node->primary || sim.processes[NODE(nth)].state == DEAD) return;
+    if (!last->nth || last->node == nth) {
+        sim_post(NONE, 1 + sim_pick(1500), claim_once_replaced, nth, 0, 0);
+        return;
+    }
+    node_thaw(nth);
+    node_claim_stale(nth);
+    for (int i = 0; i < 4; i++) sim_fault_point();
+}
+
+static void resume_with_claim(void) {
+    int nth = pick_primary();
+    node_freeze(nth);
+    sim.nodes[nth].host_is_down = true;
+    sim.slots_unsettled = sim_pick(2);
+    sim_post(NONE, 1500, claim_once_replaced, nth, 0, 0);
+}
+
+static void hide_successor(int nth) {
+    sim.reliable = false;
+    node_set_partitioned(nth, sim_pick(2), true);
+    sim_post(NONE, 100, claim_once_replaced, nth, 0, 0);
+}
+
+/* A promoted replica stays unreachable until the faults end, so the leader may give it up. */
+static void abandon_successor(void) {
+    sim.at_takeover = hide_successor;
+    (sim_pick(2) ? kill_primary : request_planned)();
 }
 
 /* A replica leaves the set and returns while the leader changes. */
@@ -607,6 +687,10 @@ static void (*const faults[])(void) = {
     delay_grants,
     kill_primaries_quickly,
     hide_behind_frozen_replica,
+    resume_with_claim,
+    resume_with_claim,
+    resume_with_claim,
+    abandon_successor,
 };
 enum { SERVICE_FAULTS = 7 };
 
@@ -688,6 +772,7 @@ static const char *run_random_faults(uint64_t seed, const struct rule *disabled,
         sim.late = sim_pick(30);
     }
     scenario_start();
+    sim_run(1000); /* so that some writes are too old to be lost */
     sim.faults_left = 1 + sim_pick(5);
     if (disabled) {
         sim.faults++;
@@ -904,6 +989,33 @@ static void test_busy_nodes_keep_their_roles(void **state) {
     }
 }
 
+/* The successor keeps its role and its writes, even without a leader, and its replicas need no full sync. */
+static void test_stale_claim_is_harmless(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS; seed++) {
+        scenario_init(seed, NULL, false);
+        sim.shards = 2;
+        scenario_start();
+        int old = sim.primary[0];
+        node_freeze(old);
+        sim_run(SCENARIO_MS / 2);
+        int successor = sim.primary[0], head = sim.nodes[successor].head;
+        for (unsigned i = 0; i < sim.nodes_count; i++) sim.nodes[i].full_syncs = 0;
+        if (sim_pick(2)) kill_service();
+        node_thaw(old);
+        node_claim_stale(old);
+        for (unsigned ms = 0, down_ms = 0; ms < SCENARIO_MS / 2; ms += 10) {
+            sim_run(10);
+            if (!node_serves(successor)) down_ms += 10;
+            if (down_ms >= 300) sim_fail("the writes paused for too long");
+        }
+        if (!history_contains(head, sim.nodes[successor].head)) sim_fail("the successor lost a write");
+        for (int i = 0; i < (int)sim.nodes_count; i++) {
+            if (i != old && sim.nodes[i].full_syncs) sim_fail("a node needed a full sync");
+        }
+        if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
+    }
+}
+
 static void request_other_shard(int self KW_UNUSED, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     leader_request_failover(sim.primary[1], NONE, false);
 }
@@ -956,6 +1068,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_invariants_hold_under_random_faults),
         cmocka_unit_test(test_frozen_candidate_does_not_block_failover),
         cmocka_unit_test(test_busy_nodes_keep_their_roles),
+        cmocka_unit_test(test_stale_claim_is_harmless),
         cmocka_unit_test(test_partitioned_leader_steps_down),
         cmocka_unit_test(test_replica_of_other_shard_is_not_promoted),
         cmocka_unit_test(test_one_entry_ends_a_failover_and_begins_the_next),

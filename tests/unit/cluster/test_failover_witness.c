@@ -48,10 +48,24 @@ static void test_ignores_offsets_of_other_histories(void **state) {
     assert_false(has_quorum(1, NULL, stale, copied));
 }
 
+static void test_repeated_takeover_continues_the_history(void **state) {
+    (void)state;
+    const struct kw_node_info *ahead = REPLICA(.replid = "a", .offset = 9, .order.synced_term = 5);
+    const struct kw_node_info *once = REPLICA(.replid = "b", .replid2 = "a", .offset = 5, .order.synced_term = 5);
+    const struct kw_node_info *twice = REPLICA(.replid = "c", .replid2 = "b", .offset = 5, .order.synced_term = 5);
+    assert_true(has_quorum(1, NULL, ahead, once));
+    assert_false(has_quorum(1, NULL, once, ahead));
+    assert_true(has_quorum(1, "c", ahead, twice));
+    assert_false(has_quorum(1, "c", twice, ahead));
+    assert_false(has_quorum(1, NULL, ahead, twice)); /* the primary may have restarted in between */
+    assert_false(has_quorum(1, "a", ahead, REPLICA(.replid = "b", .replid2 = "a", .order.synced_term = 6)));
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_quorum_depends_on_durability_level),
         cmocka_unit_test(test_ignores_offsets_of_other_histories),
+        cmocka_unit_test(test_repeated_takeover_continues_the_history),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -418,10 +418,29 @@ static void test_cancel_finishes_open_window(void **state) {
     kw_migration_op_deinit(&op);
 }
 
+static void test_hold_opens_no_window_but_finishes_an_open_one(void **state KW_UNUSED) {
+    struct kw_migration_op op = {.reason = KW_MIGRATION_REQUESTED};
+    struct kw_migration_input seen = {
+        .op = &op, .nodes_known = true, .source_up = true, .target_up = true, .hold = "held"};
+    struct kw_migration_next next;
+    kw_slot_set_add(&kw_migration_op_add(&op, ID_A, ID_B)->slots, 0);
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_WAIT);
+    assert_string_equal(next.why, "held");
+    op.reason = KW_MIGRATION_TO_COLOCATE;
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_FINISH);
+    op.step = KW_MIGRATION_OPEN;
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_BEGIN);
+    kw_migration_op_deinit(&op);
+}
+
 int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_invariants_hold_under_random_faults),
         cmocka_unit_test(test_cancel_finishes_open_window),
+        cmocka_unit_test(test_hold_opens_no_window_but_finishes_an_open_one),
     };
     if (argc > 1) {
         const char *failure = run_seed(strtoull(argv[1], NULL, 10), true);

@@ -671,6 +671,28 @@ static void test_parses_seeds(void **state) {
     }
 }
 
+/* The claim of a has demoted its successor d. The first view is that of the slot map. */
+static void test_claim_of_a_replaced_primary_is_void(void **state) {
+    (void)state;
+    for (int replaced = 0; replaced < 2; replaced++) {
+        struct kw_str out = {0};
+        struct kw_topo_view *views[3];
+        add_node(&out, 'a', replaced ? "slave,replaced" : "slave", 'd', 4, "");
+        add_node(&out, 'b', "myself,master", 0, 2, "100-16383");
+        add_node(&out, 'd', "master", 0, 4, "0-99");
+        views[0] = view_of(&out);
+        for (int i = 1; i < 3; i++) {
+            add_node(&out, 'a', i == 1 ? "myself,master" : "master", 0, 5, "0-99");
+            add_node(&out, 'b', "master", 0, 2, "100-16383");
+            add_node(&out, 'd', i == 2 ? "myself,slave" : "slave", 'a', 5, "");
+            views[i] = view_of(&out);
+        }
+        struct kw_topology *topo = merge_free(views, 3, NULL);
+        assert_int_equal(owner(topo, 0), replaced ? 'd' : 'a');
+        kw_topology_unref(topo);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_replicas_own_no_slots),
@@ -702,6 +724,7 @@ int main(void) {
         cmocka_unit_test(test_chained_replica_resolves_to_primary),
         cmocka_unit_test(test_merging_no_views_returns_null),
         cmocka_unit_test(test_parses_seeds),
+        cmocka_unit_test(test_claim_of_a_replaced_primary_is_void),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1306,7 +1306,7 @@ static struct kw_topology *merge_with_hint(const char *hint_text, const char *co
     unsigned count = KW_DISC_HINT_VIEWS;
     for (; texts && *texts; texts++) all[count++] = view_of(*texts);
     size_t kept = kw_disc_hint_drop_removed(hint, all + KW_DISC_HINT_VIEWS, count - KW_DISC_HINT_VIEWS);
-    kw_disc_hint_views(hint, all + KW_DISC_HINT_VIEWS, kept, all);
+    kw_disc_hint_views(hint, true, all + KW_DISC_HINT_VIEWS, kept, all);
     struct kw_topology *topo = kw_topology_merge(all, KW_DISC_HINT_VIEWS + kept, current);
     for (unsigned i = KW_DISC_HINT_VIEWS; i < count; i++) kw_topo_view_free((struct kw_topo_view *)all[i]);
     kw_disc_hint_free(hint);

@@ -620,6 +620,61 @@ static void test_equality_covers_the_in_sync_set(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(places); i++) kw_map_unref(maps[i]);
 }
 
+/* Returns two shards in term 5, with the primaries 0 and 1 and their in-sync replicas 2 and 3. */
+static struct kw_map *ordered_map(void) {
+    struct kw_map *map = even_map(2, 1);
+    map->nodes[0].term = map->nodes[1].term = 5;
+    map->nodes[2].sync = map->nodes[3].sync = KW_SYNC_IN;
+    return map;
+}
+
+static void test_abandon_voids_the_offered_term(void **state KW_UNUSED) {
+    struct kw_map *map = ordered_map(), *promoted = kw_map_promote(map, 0, 2, 2, false),
+                  *abandoned = kw_map_abandon(map, 2);
+    assert_int_equal(promoted->nodes[2].term, 6);
+    assert_ptr_equal(kw_map_find_replaced(promoted, 2), &promoted->nodes[0]);
+    assert_int_equal(abandoned->nodes[0].term, 7);
+    assert_ptr_equal(kw_map_find_replaced(abandoned, 0), &abandoned->nodes[2]);
+    assert_null(kw_map_find_replaced(abandoned, 1));
+    kw_map_unref(map);
+    kw_map_unref(promoted);
+    kw_map_unref(abandoned);
+}
+
+static void test_codec_checks_terms_and_replaced_nodes(void **state KW_UNUSED) {
+    for (int flaw = 0; flaw < 4; flaw++) {
+        struct kw_map *map = ordered_map(), *read = NULL;
+        struct kw_str bytes = {0};
+        map->nodes[0].term = flaw == 1 ? -1 : INT64_MAX;
+        map->nodes[2].term = flaw == 2;
+        map->nodes[flaw == 3 ? 0 : 2].replaced = true;
+        kw_map_encode(&bytes, map);
+        assert_int_equal(kw_map_decode(&read, bytes.data, bytes.len) != 0, flaw != 0);
+        assert_true(flaw || (read->nodes[0].term == INT64_MAX && read->nodes[2].replaced));
+        kw_str_deinit(&bytes);
+        kw_map_unref(map);
+        kw_map_unref(read);
+    }
+}
+
+/* Replica 2 claims its own shard, and one slot of the other. */
+static void test_only_a_shard_without_a_term_adopts_roles(void **state KW_UNUSED) {
+    for (int term = 0; term < 2; term++) {
+        struct kw_map *map = ordered_map(), *plain = even_map(2, 1), *seen = kw_map_promote(plain, 0, 2, 9, false);
+        map->nodes[0].term = term;
+        seen->nodes[0].replaced = false;
+        seen->owner[KW_SLOT_COUNT - 1] = 2;
+        kw_map_keep_decisions(seen, map, "", "");
+        assert_int_equal(seen->owner[0], term ? 0 : 2);
+        assert_int_equal(seen->owner[KW_SLOT_COUNT - 1], term ? 1 : 2);
+        for (unsigned i = 0; term && i < map->node_count; i++)
+            assert_true(kw_map_node_equal(&seen->nodes[i], &map->nodes[i]));
+        kw_map_unref(map);
+        kw_map_unref(plain);
+        kw_map_unref(seen);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_map_round_trip),
@@ -639,6 +694,9 @@ int main(void) {
         cmocka_unit_test(test_promote_demotes_old_primary_at_new_epoch),
         cmocka_unit_test(test_promotion_keeps_the_other_members),
         cmocka_unit_test(test_equality_covers_the_in_sync_set),
+        cmocka_unit_test(test_abandon_voids_the_offered_term),
+        cmocka_unit_test(test_codec_checks_terms_and_replaced_nodes),
+        cmocka_unit_test(test_only_a_shard_without_a_term_adopts_roles),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -25,5 +25,6 @@
       The cluster is unhealthy, or a failover or slot migration is in progress. Run `ansible-playbook status.yml` for
       details, and run this playbook again when the cluster is healthy.
       {{ (keyway_cluster_status.stdout | from_json).reasons | join('; ') }}
+      {{ (keyway_cluster_status.stdout | from_json).warnings | select('search', 'former primar') | join(' ') }}
       {%- endif %}
     quiet: true

@@ -1,6 +1,7 @@
 /*
  * Simulated proxies, each with a client that writes to every shard. A proxy follows the slot map or the nodes,
- * whichever has the higher epoch. It disconnects from a fenced primary, but the request may reach it seconds late.
+ * whichever has the higher epoch, but ignores the claims of replaced primaries. It disconnects from a fenced primary,
+ * but the request may reach it seconds late.
  */
 #include <string.h>
 
@@ -12,6 +13,7 @@ static void refresh_owner(struct proxy *proxy, int shard) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         const struct node *node = &sim.nodes[i];
         if (sim.processes[NODE(i)].state != RUNNING || node->owner_epoch[shard] <= proxy->epoch[shard]) continue;
+        if (proxy->replaced >> node->owner[shard] & 1) continue;
         proxy->owner[shard] = node->owner[shard];
         proxy->epoch[shard] = node->owner_epoch[shard];
     }
@@ -75,11 +77,15 @@ static void on_fence_push(int nth, int node, uint64_t push) {
     if ((uint32_t)push && !sim_chance(sim.loss)) sim_post(NONE, sim_delay_ms(), report_fenced, nth, 0, (uint32_t)push);
 }
 
+static void on_replaced_push(int nth, int mask, uint64_t b KW_UNUSED) {
+    sim.proxies[nth].replaced = (unsigned)mask;
+}
+
 static void on_map_push(int nth, int shard, uint64_t epoch) {
     struct proxy *proxy = &sim.proxies[nth];
     int owner = shard >> 8;
     shard &= 0xff;
-    if (epoch < proxy->epoch[shard]) return;
+    if (epoch < proxy->epoch[shard] && !(proxy->replaced >> proxy->owner[shard] & 1)) return;
     proxy->owner[shard] = owner;
     proxy->epoch[shard] = epoch;
 }
@@ -93,11 +99,15 @@ static uint64_t push_delay_ms(void) {
 void proxies_push(void) {
     bool fence = sim.op_version && sim.op.reason != KW_FAILOVER_PLANNED;
     uint64_t push = (uint64_t)++sim.pushes << 32 | sim.op_version;
+    int replaced = 0;
+    for (unsigned i = 0; i < sim.map->node_count; i++)
+        replaced |= sim.map->nodes[i].replaced << node_index(sim.map->nodes[i].id);
     for (int nth = 0; nth < PROXIES; nth++) {
         uint64_t due = sim.now_ms + push_delay_ms(), in_ms;
         if (due < sim.proxies[nth].push_ms) due = sim.proxies[nth].push_ms;
         sim.proxies[nth].push_ms = due;
         in_ms = due - sim.now_ms;
+        sim_post(NONE, in_ms, on_replaced_push, nth, replaced, 0);
         for (int shard = 0; shard < (int)sim.shards; shard++) {
             int index = kw_map_find(sim.map, sim.nodes[sim.primary[shard]].id);
             uint64_t epoch = sim.map->nodes[index].config_epoch;

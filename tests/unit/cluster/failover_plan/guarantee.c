@@ -56,6 +56,12 @@ void check_write(int nth) {
     struct guarantee *guarantee = &sim.guarantees[node->shard];
     const struct item *last = &sim.items[guarantee->last_write];
     check_exclusion(nth);
+    uint64_t term = kw_rule_leads(&node->rule) ? node->rule.order.term : 0; /* 0 while it steps down */
+    bool same_term = term && guarantee->last_term == term;
+    if (same_term && last->node != nth) sim_fail("two primaries ran writes in one term");
+    if (same_term && guarantee->last_run == sim.processes[NODE(nth)].run &&
+        !history_contains(guarantee->last_write, node->head))
+        sim_fail("a running primary lost a write within its term");
     for (int at = guarantee->last_write; !guarantee->forced && !guarantee->wiped; at = sim.items[at].before) {
         const struct item *item = &sim.items[at];
         if (item->before < 0 || history_contains(at, node->head)) break;
@@ -64,5 +70,7 @@ void check_write(int nth) {
         if (last->running_ms - item->running_ms > LOSS_MAX_MS) sim_fail("a write older than two seconds was lost");
     }
     guarantee->last_write = node->head;
+    guarantee->last_term = term;
+    guarantee->last_run = sim.processes[NODE(nth)].run;
     guarantee->wiped = node->wiped = false;
 }

@@ -106,6 +106,7 @@ static void sync_done(int nth, int master, uint64_t began) {
     node->replid = node_at(master)->replid;
     node->replid2 = 0;
     node->linked = true;
+    lease_on_link_up(nth);
 }
 
 /* The primary may wait for other replicas before a full sync. The replica keeps its old data until then. */
@@ -117,6 +118,7 @@ static void sync_begin(int nth, int master, uint64_t began) {
         return;
     }
     node->syncing = true;
+    node->full_syncs++;
     sim_post(NODE(nth), 50 + sim_pick(400), sync_done, nth, master, began);
 }
 
@@ -127,12 +129,13 @@ static void link_up(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     bool continues = node->replid == master->replid ||
                      (node->replid == master->replid2 && sim.items[node->head].offset < master->second_offset);
     if (state_of(node->master) != RUNNING || !master->primary || node->paused_ms > sim.now_ms ||
-        !nodes_are_connected(nth, node->master) || !lease_allows_copy(node->master)) {
+        !nodes_are_connected(nth, node->master) || !lease_allows_copy(nth)) {
         sim_post(NODE(nth), 5 + sim_pick(300), link_up, nth, 0, 0);
     } else if (continues) {
         if (node->replid != master->replid) node->replid2 = node->replid;
         node->replid = master->replid;
         node->linked = true;
+        lease_on_link_up(nth);
     } else {
         node->sync_replid = master->replid;
         sim_post(NODE(nth), sim_pick(sim_pick(4) ? 100 : 5000), sync_begin, nth, node->master, node->link_down_ms);
@@ -162,6 +165,19 @@ static void claim(int nth, uint64_t epoch) {
     node->epoch = node->current_epoch = node->owner_epoch[node->shard] = epoch;
     node->owner[node->shard] = nth;
     broadcast_gossip(nth);
+}
+
+void node_claim_stale(int nth) {
+    struct node *node = node_at(nth);
+    uint64_t epoch = 0;
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        if (node_at(i)->current_epoch > epoch) epoch = node_at(i)->current_epoch;
+    }
+    sim_trace("* node %d makes a stale claim, epoch %llu", nth, (unsigned long long)epoch + 1);
+    node->dropped = false;
+    node->evades_fence = sim_pick(2);
+    node->stale_epoch = epoch + 1;
+    claim(nth, epoch + 1);
 }
 
 bool node_has_slots(int nth) {
@@ -196,7 +212,7 @@ static void resolve_collision(int nth, int a KW_UNUSED, uint64_t epoch) {
     if (node_has_slots(nth)) claim(nth, node->epoch);
 }
 
-static void follow(int nth, int master) {
+void node_follow(int nth, int master) {
     struct node *node = node_at(nth);
     if (node->primary) {
         disconnect_replicas(nth);
@@ -205,7 +221,7 @@ static void follow(int nth, int master) {
     } else {
         unlink_replica(nth);
     }
-    node->primary = false;
+    node->primary = node->evades_fence = false;
     node->master = master;
     lease_change_role(nth);
     sim_post(NODE(nth), 2 + sim_pick(6), link_up, nth, 0, 0);
@@ -222,12 +238,14 @@ static void on_gossip(int nth, int message, uint64_t epoch) {
     }
     /* Other nodes correct only a node that claims slots. */
     bool slotless = shard == node->shard && node->primary && !node_has_slots(nth);
-    if (epoch <= node->owner_epoch[shard] || (slotless && sender != owner)) return;
+    /* A node that has become a replica no longer defends its claim. */
+    bool wins_tie = epoch == node->owner_epoch[shard] && node_has_slots(owner) && !node_at(node->owner[shard])->primary;
+    if ((epoch <= node->owner_epoch[shard] && !wins_tie) || (slotless && sender != owner)) return;
     node->owner[shard] = owner;
     node->owner_epoch[shard] = epoch;
     if (shard != node->shard || owner == nth || slotless) return;
     node->epoch = epoch;
-    if (node->primary || node->master != owner) follow(nth, owner);
+    if (node->primary || node->master != owner) node_follow(nth, owner);
 }
 
 /* Periodically exchanges slot ownership between each node and a random peer. */
@@ -279,12 +297,15 @@ static void release(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     }
 }
 
-static const char *take_over(int nth) {
+const char *node_take_over(int nth) {
     struct node *node = node_at(nth);
     if (node->primary) return "ERR You should send CLUSTER FAILOVER to a replica";
     if (node->loading) return "LOADING Redis is loading the dataset in memory";
+    bool repeats = node->rule.demoted;
+    if (!kw_rule_may_take_over(&node->rule) || (repeats && sim.defect == STAYS_DEMOTED))
+        return "ERR Keyway manages the roles in this shard";
     node_catch_up(nth);
-    check_takeover(nth);
+    if (!repeats) check_takeover(nth);
     unlink_replica(nth);
     node->primary = true;
     node->serves_ms = 0;
@@ -294,9 +315,9 @@ static const char *take_over(int nth) {
     sim.guarantees[node->shard].disturbed = true;
     lease_change_role(nth);
     claim(nth, node->current_epoch + 1);
-    sim.promotions[node->shard] = (struct promotion){nth, node->head, ++sim.count, sim.op.reason};
-    sim_trace("  node %d is promoted, epoch %llu, offset %u", nth, (unsigned long long)node->epoch,
-              sim.items[node->head].offset);
+    if (!repeats) sim.promotions[node->shard] = (struct promotion){nth, node->head, ++sim.count, sim.op.reason};
+    sim_trace("  node %d %s, epoch %llu, offset %u", nth, repeats ? "takes over again" : "is promoted",
+              (unsigned long long)node->epoch, sim.items[node->head].offset);
     check_exclusion(nth);
     return NULL;
 }
@@ -304,10 +325,12 @@ static const char *take_over(int nth) {
 static const char *rejoin(int nth, int successor) {
     struct node *node = node_at(nth);
     if (!node->primary || node_has_slots(nth)) return "ERR it is no primary without slots";
-    follow(nth, successor);
+    bool obeys = !node->rule.order.term || node_index(node->rule.order.primary.bytes) == successor;
+    if (obeys) node_follow(nth, successor);
+    disconnect_replicas(nth);
     forget_history(nth);
-    node->head = item_new(-1, nth);
-    return NULL;
+    node->head = item_new(-1, nth); /* the script flushes the node first */
+    return obeys ? NULL : "ERR Keyway manages the roles in this shard";
 }
 
 static const char *leave_history(int nth, uint64_t replid) {
@@ -330,6 +353,12 @@ static void bump(int nth) {
     if (node_has_slots(nth)) node->owner_epoch[node->shard] = node->epoch;
 }
 
+static void reclaim(int nth) {
+    struct node *node = node_at(nth);
+    if (!node->primary || node->dropped) return;
+    claim(nth, node->current_epoch + (node->epoch < node->current_epoch));
+}
+
 const char *node_run(int nth, const struct request *request, long long *result) {
     struct node *node = node_at(nth);
     uint64_t now = lease_enforce(nth);
@@ -344,10 +373,11 @@ const char *node_run(int nth, const struct request *request, long long *result) 
         node->paused_ms = 0;
         release(nth, 0, 0);
         break;
-    case CMD_TAKEOVER: return request->run == sim.processes[NODE(nth)].run ? take_over(nth) : "ERR restarted";
+    case CMD_TAKEOVER: return request->run == sim.processes[NODE(nth)].run ? node_take_over(nth) : "ERR restarted";
     case CMD_REBUILD: return leave_history(nth, request->serial);
     case CMD_BUMP: bump(nth); break;
-    case CMD_REJOIN: return rejoin(nth, node_index(request->ids[0].bytes));
+    case CMD_RECLAIM: reclaim(nth); break;
+    case CMD_REJOIN: return request->keeps_keys ? NULL : rejoin(nth, node_index(request->ids[0].bytes));
     default: break;
     }
     return NULL;

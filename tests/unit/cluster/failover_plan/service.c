@@ -468,7 +468,7 @@ static void complete_call(struct call *call, bool lost) {
     call->used = false;
     if (call->command != CMD_INFO) {
         reply.str = call->error ? (char *)(uintptr_t)call->error : call->text.data ? call->text.data : (char[]){"OK"};
-        reply.len = call->text.len;
+        reply.len = call->error ? strlen(call->error) : call->text.len;
         reply.integer = call->result;
         if (call->command == CMD_REVOKE && !call->error) reply.type = REDIS_REPLY_INTEGER;
         if (call->fn) call->fn(call->ctx, lost ? NULL : &reply);
@@ -692,7 +692,7 @@ static enum command command_of(const char **argv) {
     if (strcmp(argv[1], "REVOKE") == 0) return CMD_REVOKE;
     if (strcmp(argv[1], "OFF") == 0) return CMD_OFF;
     KW_ASSERT(strstr(argv[1], "BUMPEPOCH"));
-    return CMD_BUMP;
+    return strstr(argv[1], "ADDSLOTS") ? CMD_RECLAIM : CMD_BUMP;
 }
 
 static void parse_request(struct request *request, int argc, const char **argv) {
@@ -703,10 +703,16 @@ static void parse_request(struct request *request, int argc, const char **argv) 
     if (command == CMD_TAKEOVER) request->run = (unsigned)strtoul(argv[4], NULL, 10);
     if (command == CMD_REBUILD) request->serial = strtoull(argv[1], NULL, 10); /* the replication ID */
     if (command == CMD_REJOIN) memcpy(request->ids[0].bytes, argv[4], KW_RULE_ID_LEN);
+    if (command == CMD_REJOIN) request->keeps_keys = strcmp(argv[argc - 1], "keep") == 0;
     if (command == CMD_GRANT) {
         request->serial = strtoull(argv[first_id++], NULL, 10);
         request->tag = strtoull(argv[first_id++], NULL, 10);
         request->epoch = strtoull(argv[first_id++], NULL, 10);
+    }
+    if (command == CMD_GRANT || command == CMD_PREPARE) {
+        request->order.term = strtoull(argv[first_id++], NULL, 10);
+        if (command == CMD_GRANT) memcpy(request->order.primary.bytes, argv[first_id++], KW_RULE_ID_LEN);
+        request->members = (unsigned)strtoul(argv[first_id++], NULL, 10);
     }
     if (command == CMD_EXTEND) {
         request->serial = strtoull(argv[first_id++], NULL, 10);
@@ -723,8 +729,8 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
 int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
                              const size_t *lens) {
     (void)lens;
-    static const char *const names[] = {"INFO",    "PAUSE", "RESUME", "TAKEOVER", "VIEW",   "BUMP", "REJOIN",
-                                        "REBUILD", "GRANT", "EXTEND", "PREPARE",  "REVOKE", "OFF"};
+    static const char *const names[] = {"INFO",    "PAUSE",   "RESUME", "TAKEOVER", "VIEW",    "BUMP",   "REJOIN",
+                                        "REBUILD", "RECLAIM", "GRANT",  "EXTEND",   "PREPARE", "REVOKE", "OFF"};
     int node = watched(to, id);
     if (node == NONE || !to->peer_states[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
     unsigned request = 1 + request_count++ % (REQUESTS - 1);
@@ -817,14 +823,10 @@ void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed) {
 
 /* ---- Observer: reconciles the slot map with the nodes */
 
-/* As in meta/topology/observer.c, a replica keeps its place while it has the same primary, or the chosen one. */
-static bool keeps_place(const struct kw_map *map, unsigned index, int owner) {
-    int before = map->nodes[index].primary_index;
-    bool chosen = sim.op_version && strcmp(map->nodes[before].id, sim.op.from) == 0 &&
-                  strcmp(map->nodes[owner].id, sim.op.to) == 0;
-    return (int)index != owner && (before == owner || chosen);
-}
+static struct kw_topo_node seen_nodes[NODES_MAX];
+static struct kw_topology seen = {.nodes = seen_nodes};
 
+/* Returns what the nodes report, and stores it in `seen`. */
 static struct kw_map *observed(const struct kw_map *map) {
     struct kw_map *fresh = kw_map_clone(map);
     unsigned width = KW_SLOT_COUNT / sim.shards;
@@ -833,7 +835,10 @@ static struct kw_map *observed(const struct kw_map *map) {
         uint64_t epoch = map->nodes[owner].config_epoch;
         for (int i = 0; i < (int)sim.nodes_count; i++) {
             const struct node *node = &sim.nodes[i];
-            if (sim.processes[NODE(i)].state != RUNNING || node->hidden || node->owner_epoch[shard] <= epoch) continue;
+            if (sim.processes[NODE(i)].state != RUNNING || node->hidden || node->owner_epoch[shard] < epoch) continue;
+            /* As in topology_merge.c, a claim loses a tie if its owner does not confirm it. */
+            const struct node *best = &sim.nodes[node_index(map->nodes[owner].id)];
+            if (node->owner_epoch[shard] == epoch && best->primary && best->epoch >= epoch) continue;
             owner = kw_map_find(map, sim.nodes[node->owner[shard]].id);
             epoch = node->owner_epoch[shard];
         }
@@ -844,14 +849,28 @@ static struct kw_map *observed(const struct kw_map *map) {
             fresh->nodes[i].primary_index = owner;
             fresh->nodes[i].failed = sim.processes[NODE(node)].state != RUNNING;
             if ((int)i == owner) fresh->nodes[i].config_epoch = epoch;
-            if (keeps_place(map, i, owner)) continue;
-            fresh->nodes[i].sync = KW_SYNC_OUT;
-            fresh->nodes[i].history = fresh->nodes[i].left_ms = 0;
-            fresh->nodes[i].owed_offset = 0;
+            fresh->nodes[i].term = 0;
+            fresh->nodes[i].replaced = false;
+            kw_map_node_forget_sync(&fresh->nodes[i]);
+            memcpy(seen_nodes[i].id, map->nodes[i].id, sizeof(seen_nodes[i].id));
+            seen_nodes[i].slot_count = (int)i == owner ? width : 0;
         }
         for (unsigned slot = shard * width; slot < (shard + 1) * width; slot++) fresh->owner[slot] = (int16_t)owner;
     }
+    seen.node_count = map->node_count;
+    memcpy(seen.owner, fresh->owner, sizeof(seen.owner));
     return fresh;
+}
+
+static const struct kw_topology *observe_nodes(void *ctx KW_UNUSED, bool refreshes) {
+    if (refreshes) kw_map_unref(observed(sim.map));
+    return &seen;
+}
+
+static void keep_decisions(struct kw_map *fresh, const struct kw_map *map) {
+    bool adopts =
+        sim.defect == ADOPTS_ROLES && !sim.op_version && memcmp(fresh->owner, map->owner, sizeof(map->owner)) != 0;
+    if (!adopts) kw_map_keep_decisions(fresh, map, sim.op_version ? sim.op.from : "", sim.op_version ? sim.op.to : "");
 }
 
 static void observe(int a, int b, uint64_t c) {
@@ -860,6 +879,7 @@ static void observe(int a, int b, uint64_t c) {
     if (!raft_node || !is_running(raft_node->nth) || raft_node->partitioned) return;
     const struct kw_map *map = kw_meta_state_map(raft_node->state);
     struct kw_map *fresh = observed(map);
+    keep_decisions(fresh, map);
     if (!kw_map_equal(map, fresh)) {
         struct kw_str bytes = {0};
         kw_map_encode(&bytes, fresh);
@@ -888,8 +908,11 @@ static void meta_start(int nth) {
     raft_node->state = kw_meta_state_new();
     timers[nth][0] = NULL;
     apply(raft_node, NULL);
-    struct kw_failover_options options = {
-        .raft_node = raft_node, .settings = &settings, .fenced = are_fenced, .ctx = raft_node};
+    struct kw_failover_options options = {.raft_node = raft_node,
+                                          .settings = &settings,
+                                          .fenced = are_fenced,
+                                          .observe = observe_nodes,
+                                          .ctx = raft_node};
     raft_node->failover = kw_failover_new((uv_loop_t *)(void *)raft_node, &options);
     kw_failover_update(raft_node->failover);
 }
@@ -1004,6 +1027,7 @@ static void submit_first_map(void) {
 void service_start(void) {
     committed = kw_meta_state_new();
     checked_version = 0;
+    seen.node_count = 0;
     term = 1;
     sim.leader = NONE;
     for (int i = 0; i < METAS; i++) sim.processes[META(i)] = (struct process){RUNNING, 1};

@@ -79,6 +79,12 @@ struct node {
     bool wiped;           /* it has restarted without its data, and has neither synced nor served since */
     bool dropped;         /* the fence has dropped its slots */
     kw_lease_rule rule;
+    unsigned peers, silent_peers; /* masks of nodes; the silent ones have not reported */
+    unsigned stray_stamps;        /* received while it follows another node than that of its order */
+    uint64_t synced_term;
+    bool evades_fence; /* a replaced primary that keeps its claim, but runs no writes */
+    unsigned full_syncs;
+    uint64_t stale_epoch; /* of its last stale claim */
     uint64_t granted_tag, granted_epoch;
     uint64_t fenced_ms; /* by its own clock; 0 if it is not fenced */
     uint64_t frozen_ms; /* total */
@@ -100,6 +106,7 @@ enum command {
     CMD_BUMP,
     CMD_REJOIN,
     CMD_REBUILD,
+    CMD_RECLAIM,
     CMD_GRANT, /* this and the rest are subcommands of KW.LEASE */
     CMD_EXTEND,
     CMD_PREPARE,
@@ -114,7 +121,9 @@ struct request {
     unsigned run;       /* the process that TAKEOVER is for */
     uint64_t serial, tag, epoch, stamp, offset;
     kw_node_id ids[SHARD_NODES_MAX];
-    unsigned id_count;
+    unsigned id_count, members;
+    kw_order order;
+    bool keeps_keys; /* of REJOIN */
 };
 
 void nodes_start(void);
@@ -136,6 +145,11 @@ unsigned node_replid(int nth);
 bool node_has_slots(int nth);
 void node_drop_slots(int nth);
 void node_restore_slots(int nth);
+void node_follow(int nth, int master);
+/* Returns NULL, or an error reply. */
+const char *node_take_over(int nth);
+/* Makes a replaced primary claim its whole shard with the highest epoch. */
+void node_claim_stale(int nth);
 /* Returns true if the node would run a write now. */
 bool node_serves(int nth);
 event_fn node_write; /* a: proxy, b: its link */
@@ -152,7 +166,9 @@ void lease_start(int nth);
 /* Applies or lifts the fence, as the module does in each iteration of the event loop. Returns the node's clock. */
 uint64_t lease_enforce(int nth);
 bool lease_is_missing(int nth);
-bool lease_allows_copy(int nth);
+/* Returns true if the replica may copy the node that it follows. */
+bool lease_allows_copy(int replica);
+void lease_on_link_up(int nth);
 void lease_change_role(int nth);
 const char *lease_run(int nth, const struct request *request, long long *result);
 void lease_info(int nth, struct kw_node_info *info);
@@ -163,6 +179,7 @@ struct proxy {
     int owner[SHARDS_MAX];
     uint64_t epoch[SHARDS_MAX];
     int fenced;
+    unsigned replaced;            /* mask of the nodes whose claims the slot map voids */
     uint64_t last_push;           /* the latest push received */
     uint64_t push_ms;             /* its delivery time, which keeps pushes in order */
     uint64_t link[NODES_MAX];     /* incremented on each disconnect */
@@ -201,6 +218,7 @@ struct sim {
     unsigned durable;    /* durability level; 0 disables it */
     bool verbose;        /* print traces */
     bool planned_only, reliable, writes, healed;
+    bool slots_unsettled; /* as in a migration, so only the leader can restore a demoted primary */
     bool slow_gossip;     /* between the nodes, and to the observer */
     bool freeze_promoted; /* the first promoted replica freezes immediately */
     enum { FREEZE_NEVER, FREEZE_CHOSEN, FREEZE_PROMOTED } freeze_at; /* when the first candidate freezes permanently */
@@ -209,7 +227,12 @@ struct sim {
         KEEPS_ANY_PRIMARY,
         COPIES_FENCED,
         IGNORES_SERIAL,
-        IGNORES_PREPARE
+        IGNORES_PREPARE,
+        COPIES_CLAIMANT,
+        ADOPTS_ROLES,
+        REUSES_TERM,
+        IGNORES_UNRECORDED,
+        STAYS_DEMOTED,
     } defect; /* a mutation */
     const char *violation;
     struct process processes[METAS + NODES_MAX];
@@ -219,9 +242,11 @@ struct sim {
     unsigned replids; /* the last one in use */
     struct guarantee {
         int last_write;
-        bool disturbed; /* by a fault of a Redis node, or by a failover */
-        bool forced;    /* a forced failover has waived the guarantee */
-        bool wiped;     /* every in-sync copy has lost its data since the last write */
+        uint64_t last_term; /* of that write */
+        unsigned last_run;  /* of the process that ran it */
+        bool disturbed;     /* by a fault of a Redis node, or by a failover */
+        bool forced;        /* a forced failover has waived the guarantee */
+        bool wiped;         /* every in-sync copy has lost its data since the last write */
     } guarantees[SHARDS_MAX];
     /* Committed state. */
     int leader; /* or NONE */
@@ -231,7 +256,8 @@ struct sim {
     int primary[SHARDS_MAX];
     uint64_t epochs[SHARDS_MAX]; /* of these primaries */
     unsigned pushes;
-    unsigned steps, begun; /* records of the current operation, and operations started */
+    unsigned accepted_orders; /* mask of the nodes that KW_DO_ACCEPT_ORDER is about to record */
+    unsigned steps, begun;    /* records of the current operation, and operations started */
     /* The last promotion in each shard. */
     struct promotion {
         int node, head;
