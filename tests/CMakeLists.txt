@@ -61,8 +61,10 @@ endif()
 
 # Protocol models. models/check.sh exits with status 77 if spin is not installed.
 if(KEYWAY_TESTS)
-  add_test(NAME model.lease COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/models/check.sh ${CMAKE_CURRENT_SOURCE_DIR}/models/lease.pml)
-  set_tests_properties(model.lease PROPERTIES LABELS model SKIP_RETURN_CODE 77)
+  foreach(name lease orders)
+    add_test(NAME model.${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/models/check.sh ${CMAKE_CURRENT_SOURCE_DIR}/models/${name}.pml)
+    set_tests_properties(model.${name} PROPERTIES LABELS model SKIP_RETURN_CODE 77)
+  endforeach()
 endif()
 
 # LD_PRELOAD libraries that inject disk faults, clock jumps and DNS failures.

@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 """
 Read and write through two proxies while primaries, replicas, whole shards, metadata nodes and proxies are killed, frozen,
-restarted and partitioned (see cuts.py). Nodes also lose the end of their append-only files, and swap addresses. Checks:
+restarted and partitioned (see cuts.py). Nodes also lose the end of their append-only files, and swap addresses.
+Replaced primaries claim their slots again with the highest epoch. Checks:
 
 * With `durable`, no acknowledged write is lost. With --durable 0, a fault loses no write that was acknowledged more than
   two seconds before it. A deleted key that comes back is a lost write. No cross-slot transaction is ever torn.
@@ -37,6 +38,7 @@ import harness  # noqa: E402
 import net  # noqa: E402
 import processes  # noqa: E402
 import registers  # noqa: E402
+import stale_claims  # noqa: E402
 from data import TAGS  # noqa: E402
 from harness import ReplyError, wait_until  # noqa: E402
 from meta_harness import SECRET, MetaCluster, pairs  # noqa: E402
@@ -125,6 +127,7 @@ class Run:
         "kill_primary", "restart_primary", "kill_replica", "restart_shard", "stale_replica", "reuse_addresses", "power_failure",
         "quick_restart", "freeze_primary", "freeze_primary_long", "freeze_replica", "planned", "kill_leader", "freeze_leader",
         "kill_leader_and_primary", "no_majority", "kill_service", "kill_service_and_node", "kill_proxy", "freeze_proxy",
+        "resume_in_script", "stale_claim",
     )  # fmt: skip
 
     def __init__(self, seed, durable, network=None):
@@ -306,6 +309,51 @@ class Run:
 
     def freeze_primary_long(self):
         self.freeze(self.node("primary"), 0.8, 2.5)
+
+    def resume_in_script(self):
+        """Replaces a primary that has frozen in a script, with an epoch that no other node has heard of."""
+        (primary, *_), (other, *_), *_ = self.replaceable_shards()
+        if not self.meta.leader().keyway("OPS"):  # a migration raises the epochs by itself
+            other("CLUSTER", "BUMPEPOCH")
+            wait_until(self.cluster.epochs_settled, 30, "the epochs to settle")
+        self.checker.begin_fault()
+        with stale_claims.freeze_in_script(primary, bumps=not self.meta.leader().keyway("OPS")):
+            self.wait_replaced(primary)
+            time.sleep(self.rng.uniform(0, 1))
+            primary.thaw()
+
+    def stale_claim(self):
+        """Replaces a primary, whose claims then pass its fence and reach some of the nodes. A migration keeps trying."""
+        primary = self.replaceable_shards()[0][0]
+        with self.between_windows():
+            heartbeat = stale_claims.capture_heartbeat(primary)
+            self.checker.begin_fault()
+            self.kill(primary)
+            self.wait_replaced(primary)
+        for _ in range(self.rng.randrange(1, 4)):
+            time.sleep(self.rng.uniform(0, 1))
+            nodes = [node for _, node in self.members() if node and node.alive()]
+            receivers = self.rng.sample(nodes, self.rng.randrange(1, len(nodes) + 1))
+            claim = harness.Worker(self.claim_soon, heartbeat, nodes, receivers, self.rng.uniform(0, 0.5))
+            if company := self.faults.get(self.rng.choice((None, "kill_leader", "no_majority", "cut_bus"))):
+                company(self)
+            claim.finish(60)
+        primary.start()
+
+    def claim_soon(self, heartbeat, nodes, receivers, delay_s):
+        time.sleep(delay_s)
+        print("%s   stale claim to %s" % (data.wall_time(), ", ".join(node.addr for node in receivers)), flush=True)
+        stale_claims.deliver(heartbeat, receivers, 1 + max(map(stale_claims.current_epoch, nodes)))
+
+    @contextlib.contextmanager
+    def between_windows(self):
+        """A claim from inside a window can be partial, and only the fence stops that (limitations.md)."""
+        with self.meta.raw() as c:
+            wait_until(lambda: c("KEYWAY", "PAUSE", "move") == b"OK" or not c("KEYWAY", "OPS"), 30, "the migration to pause")
+            wait_until(lambda: "window=" not in repr(c("KEYWAY", "OPS")), 60, "its windows to close")
+        yield
+        with self.meta.raw() as c:
+            c("KEYWAY", "RESUME", "move")
 
     def freeze_replica(self):
         self.freeze(self.node("replica"), 0.02, 2)

@@ -143,14 +143,14 @@ class Run(moves.Run):
         node.start()
 
     def outlast(self, node, roles, resume):
-        """Calls resume() once the node was replaced and the migration has finished. The node then has stale commands."""
+        """Calls resume() once the node was replaced and the window has finished. The node then has stale commands."""
         if node is roles.leader:
             self.meta.wait_leader(other_than=node)
             self.wait_moved()
             resume()
             return
         self.wait_replaced(node)
-        self.wait_moved()
+        wait_until(lambda: all("former primary" in repr(op) for op in self.meta.leader().keyway("OPS")), 120, "the open window to finish")
         log = pathlib.Path(node.log_path)
         logged = log.stat().st_size
         resume()

@@ -34,7 +34,7 @@ def run_with_partitions(*arguments, server=None):
 
 
 @pytest.mark.parametrize("server, scenario, durable, faults", [
-    (None, "failover", "0", "stale_replica,reuse_addresses"),
+    (None, "failover", "0", "stale_replica,reuse_addresses,stale_claim,resume_in_script"),
     ("redis-8.8", "moves", "1", "restart_shard"),
     ("valkey-9.1", "moves", "0", "cut_primary"),
 ])  # fmt: skip

@@ -1,0 +1,515 @@
+"""Only an order changes a node's role: stale claims, manual failovers, and migrations next to a former primary."""
+
+import contextlib
+import os
+import shutil
+import statistics
+import subprocess
+import threading
+import time
+
+import pytest
+
+import harness
+import stale_claims
+from harness import ReplyError, wait_until
+from meta_harness import FROZEN_IS_LOST, SECRET, MetaCluster, pairs
+
+WRITES = 200
+
+
+class Base(harness.ProxyTest):
+    """Each test has its own cluster of two shards."""
+
+    REPLICAS = 2
+
+    @classmethod
+    def setUpClass(cls):
+        pass
+
+    @classmethod
+    def tearDownClass(cls):
+        pass
+
+    def setUp(self):
+        self.cluster = harness.Cluster(2, self.REPLICAS, 15000)
+        self.addCleanup(self.cluster.stop)
+        self.meta = MetaCluster(1, FROZEN_IS_LOST)
+        self.addCleanup(self.meta.close)
+        self.service = self.meta.leader()
+        self.meta.attach(self.cluster)
+        # A shard that has lost its only replica cannot accept durable writes.
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 20000, "durable": self.REPLICAS - 1}
+        self.proxy = harness.Proxy(None, settings)
+        self.addCleanup(self.proxy.stop)
+        self.shard, self.other = self.cluster.nodes[::2], self.cluster.nodes[1]
+        self.old = self.shard[0]
+        self.key, self.count = self.cluster.key(0), 0
+        self.c = self.client()
+        self.write()
+        self.wait_settled(self.old)
+
+    def cli(self, *args):
+        argv = [harness.bin_path("keyway-cli"), *map(str, args), "--meta", self.service.addr]
+        env = {**os.environ, "KEYWAY_META_SECRET": SECRET}
+        done = subprocess.run(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
+        return done.returncode, " ".join(done.stdout.split())
+
+    def assertSucceeds(self, *args):
+        status, text = self.cli(*args)
+        self.assertEqual(status, 0, text)
+        return text
+
+    def write(self):
+        wait_until(lambda: self.c("SET", self.key + ":probe", 1) == b"OK", 30, "the shard to accept writes")
+        self.assertNoErrors(self.c.pipeline([("INCR", self.key)] * WRITES))
+        self.count += WRITES
+
+    def state(self, node, field):
+        return node.info("keyway").get("keyway_" + field)
+
+    def rows(self):
+        return {row["id"]: row for row in map(pairs, self.service.keyway("NODES"))}
+
+    def recorded_primary(self):
+        rows = self.rows()
+        return next(node for node in self.shard if rows[node.id]["role"] == "primary")
+
+    def wait_replaced(self, node):
+        wait_until(lambda: self.recorded_primary() is not node and not self.is_running("failover"), 30, "the failover")
+        return self.recorded_primary()
+
+    def is_running(self, kind):
+        return any(pairs(op)["kind"] == kind for op in self.service.keyway("OPS"))
+
+    def value_on(self, node):
+        with node.client() as c:
+            c.ok("READONLY")
+            return c("GET", self.key)
+
+    def wait_settled(self, primary):
+        """Waits until the shard's running nodes follow the primary, and have every acknowledged write."""
+        nodes = [node for node in self.shard if node in self.cluster.live_nodes()]
+        replicas = [node for node in nodes if node is not primary]
+        wait_until(lambda: primary("ROLE")[0] == b"master", 30, "the primary to have its role")
+        wait_until(lambda: all(self.state(node, "followed_primary") == primary.id for node in replicas), 30, "the replicas to follow")
+        self.assertEqual(self.c("GET", self.key), b"%d" % self.count)
+        self.write()
+        wait_until(lambda: all(self.value_on(node) == b"%d" % self.count for node in nodes), 30, "all nodes to have the writes")
+        if self.service.alive():
+            self.assertIs(self.recorded_primary(), primary)
+            for node in replicas:
+                self.meta.wait_in_sync(node)
+
+    def full_syncs(self):
+        """Counts those of all nodes but the former primary."""
+        return sum(node.log_tail(10**6).count("Full resync from") for node in self.shard if node is not self.old)
+
+    def freeze_in_script(self):
+        """The lower ID wins an epoch collision, so that node is made the primary first."""
+        lowest = min(self.shard, key=lambda node: node.id)
+        if lowest is not self.old:
+            self.service.keyway("FAILOVER", self.old.id, "TO", lowest.id)
+            self.old = lowest
+            self.wait_settled(lowest)
+        wait_until(lambda: self.other("CLUSTER", "BUMPEPOCH").startswith(b"STILL") and self.cluster.epochs_settled(), 30, "the epochs")
+        self.heartbeat = stale_claims.capture_heartbeat(self.old)
+        self.before_freeze()
+        self.addCleanup(stale_claims.freeze_in_script(self.old).close)
+        successor = self.wait_replaced(self.old)
+        self.write()
+        return successor
+
+    def before_freeze(self):
+        pass
+
+    def kill_primary(self):
+        self.heartbeat = stale_claims.capture_heartbeat(self.old)
+        self.old.kill()
+        successor = self.wait_replaced(self.old)
+        self.wait_settled(successor)
+        wait_until(lambda: self.state(successor, "lease_tag") != "0", 30, "the leader's grant")
+        return successor
+
+    def next_epoch(self):
+        return 1 + max(map(stale_claims.current_epoch, self.cluster.live_nodes()))
+
+    def claim(self, nodes=None):
+        """The former primary's claim arrives as if no fence had stopped it."""
+        stale_claims.deliver(self.heartbeat, nodes or self.cluster.live_nodes(), self.next_epoch())
+
+    def owns_slots(self, node):
+        return any(slots for _, flags, _, slots in self.cluster.node_table(node) if "myself" in flags)
+
+    def start_reshard(self, source, target):
+        self.service.keyway("RESHARD", 1, "FROM", source.id, "TO", target.id)
+
+    def wait_held(self):
+        wait_until(lambda: "`keyway-cli node remove %s`" % self.old.addr in repr(self.service.keyway("OPS")), 30, "the migration to wait")
+
+    def wait_slots(self, node, count):
+        wait_until(lambda: self.rows()[node.id]["slots"] == count and not self.is_running("move"), 30, "the migration")
+
+    def add_replica(self, primary):
+        node = harness.Server(cluster=True).start()
+        node.id = node("CLUSTER", "MYID").decode()
+        self.cluster.nodes.append(node)
+        self.assertSucceeds("node", "add", node.addr, "--replica-of", primary.addr)
+        self.shard.append(node)
+
+
+class TwoReplicas(Base):
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_primary_resumes_in_a_script_with_a_new_epoch(self):
+        successor, syncs = self.freeze_in_script(), self.full_syncs()
+        self.old.thaw()
+        self.wait_settled(successor)
+        self.assertEqual(self.full_syncs(), syncs)
+
+    def test_the_successor_gains_no_slot_until_the_former_primary_is_back(self):
+        successor = self.freeze_in_script()
+        self.start_reshard(self.other, successor)
+        self.wait_held()
+        self.claim()
+        self.wait_settled(successor)
+        self.assertEqual(self.rows()[successor.id]["slots"], 8192)
+        self.old.thaw()
+        self.wait_slots(successor, 8193)
+        self.wait_settled(successor)
+
+    def test_a_primary_returns_after_two_failovers(self):
+        """The first successor drops its slots. Before Redis 7.2.4, the second then accepts a claim of any epoch."""
+        first = self.kill_primary()
+        if self.REPLICAS == 1:
+            self.add_replica(first)
+        (second,) = set(self.shard) - {self.old, first}
+        self.wait_settled(first)
+        self.c.ok("CONFIG", "SET", "durable", 0)
+        self.service.keyway("DELETE", "families", "durable-1")  # the dead node would be a missing witness
+        self.service.kill()
+        first("CLUSTER", "BUMPEPOCH")
+
+        def has_dropped():
+            second("KW.LEASE", "REVOKE", first.id)
+            return not self.owns_slots(first)
+
+        wait_until(has_dropped, 30, "the first successor to drop its slots")
+        first("DEBUG", "CLUSTERLINK", "KILL", "TO", second.id)
+        stale_claims.deliver(stale_claims.capture_heartbeat(first), [second])
+        first.kill()
+        self.service.start()
+        self.assertIs(self.wait_replaced(first), second)
+        self.write()
+        stale_claims.deliver(self.heartbeat, [second])
+        self.old.start()
+        self.wait_settled(second)
+
+
+class OneReplica(TwoReplicas):
+    REPLICAS = 1
+
+
+class Claims(Base):
+    @pytest.mark.core
+    def test_a_demoted_primary_takes_over_again_without_the_service(self):
+        successor, syncs = self.kill_primary(), self.full_syncs()
+        self.service.kill()
+        for takeovers in "123":
+            self.claim()
+            self.wait_settled(successor)
+            self.assertEqual(self.state(successor, "repeated_takeovers"), takeovers)
+        self.assertEqual(self.full_syncs(), syncs)
+
+    def test_a_replica_is_promoted_after_takeovers_that_the_leader_has_missed(self):
+        successor = self.kill_primary()
+        self.c.ok("CONFIG", "SET", "durable", 0)
+        self.service.keyway("DELETE", "families", "durable-1")
+        self.service.kill()
+        for _ in range(2):
+            self.claim()
+            self.wait_settled(successor)
+        successor.kill()
+        self.service.start()
+        self.wait_settled(self.wait_replaced(successor))
+
+    def test_a_claim_reaches_only_a_replica(self):
+        successor, syncs = self.kill_primary(), self.full_syncs()
+        self.claim(set(self.shard) - {self.old, successor})
+        self.wait_settled(successor)
+        self.assertEqual(self.full_syncs(), syncs)
+
+    def test_a_claim_does_not_tear_a_script_of_the_successor(self):
+        successor, epoch = self.kill_primary(), self.next_epoch()
+        script = """redis.call('INCR', KEYS[1])
+            repeat until tonumber(redis.call('CLUSTER', 'INFO'):match('current_epoch:(%d+)')) >= tonumber(ARGV[1])
+            return redis.call('INCR', KEYS[1])"""
+        with successor.client() as direct:
+            # With the usual threshold, the lease would end before the node reads the bus.
+            direct.send(harness.encode("CONFIG", "SET", "busy-reply-threshold", 100) + harness.encode("EVAL", script, 1, self.key, epoch))
+            wait_until(lambda: "Slow script" in successor.log_tail(), 30, "the script to be busy")
+            stale_claims.deliver(self.heartbeat, [successor], epoch)
+            self.count += 2
+            self.assertEqual((direct.read(), direct.read()), (b"OK", self.count))
+        self.wait_settled(successor)
+
+    def lose_lease(self):
+        successor = self.kill_primary()
+        (replica,) = set(self.shard) - {self.old, successor}
+        self.service.kill()
+        replica.freeze()
+        wait_until(lambda: self.state(successor, "lease") == "expired", 30, "the lease to end")
+        return successor, replica
+
+    def demote_for_long(self):
+        """A paused primary leaves the takeover to the leader, which is down."""
+        successor = self.kill_primary()
+        self.service.kill()
+        successor("CLIENT", "PAUSE", 60000, "WRITE")
+        self.claim()
+        successor("CLIENT", "UNPAUSE")
+        self.assertEqual(successor("ROLE")[0], b"slave")
+        return successor
+
+    def test_no_node_copies_a_claimant_that_would_let_it(self):
+        successor, syncs = self.demote_for_long(), self.full_syncs()
+        os.unlink(os.path.join(self.old.dir, "keyway-%s.lease" % self.old.id))
+        self.old.start()
+        wait_until(lambda: "Rejecting a replica of node " + successor.id in self.old.log_tail(1000), 30, "an attempt to copy it")
+        self.service.start()
+        self.wait_settled(successor)
+        self.assertEqual(self.full_syncs(), syncs)
+
+    def test_a_demoted_primary_restarts(self):
+        self.demote_for_long().restart()
+        self.service.start()
+        self.write()
+        self.wait_settled(self.recorded_primary())
+
+    def test_an_operator_restores_a_demoted_primary(self):
+        successor = self.demote_for_long()
+        self.assertSucceeds("failover", "offline", successor.addr)
+        self.wait_settled(successor)
+
+    def test_the_leader_takes_back_slots_that_were_claimed_while_they_were_dropped(self):
+        successor, replica = self.lose_lease()
+        wait_until(lambda: not self.owns_slots(successor), 30, "the primary to drop its slots")
+        self.claim()
+        replica.thaw()
+        self.service.start()
+        self.wait_settled(successor)
+
+    def test_a_promotion_keeps_the_keys_of_slots_that_the_node_table_gives_away(self):
+        """The replica has heard a partial claim of a former primary. Valkey would delete those keys."""
+        successor = self.kill_primary()
+        (replica,) = set(self.shard) - {self.old, successor}
+        self.c.ok("CONFIG", "SET", "durable", 0)
+        self.service.keyway("DELETE", "families", "durable-1")
+        self.service.kill()
+        successor.kill()
+        self.heartbeat = stale_claims.without_slot(self.heartbeat, 0)
+        self.claim([replica])
+        self.service.start()
+        self.wait_settled(self.wait_replaced(successor))
+
+    def test_a_partial_claim_does_not_cost_the_last_copy(self):
+        """This is the limitation. The procedure is that of troubleshooting.md."""
+        successor = self.kill_primary()
+        self.heartbeat = stale_claims.without_slot(self.heartbeat, 0)
+        self.claim()
+        self.old.start()
+        wait_until(lambda: "may have the only copy" in self.cli("status")[1], 30, "the warning")
+        attempts = successor.calls("eval_ro")
+        wait_until(lambda: successor.calls("eval_ro") > attempts + 20, 60, "the leader to keep trying")
+        self.assertIn("db0", self.old.info("keyspace"))
+        (kept,) = set(self.shard) - {self.old, successor}
+        if "db0" not in kept.info("keyspace"):  # only Redis 7.0 does not replicate the deletion
+            kept, self.count = successor, 0
+        self.assertSucceeds("failover", successor.addr, "--force", "--to", kept.addr)
+        self.write()
+        for node in set(self.shard) - {self.old, kept}:
+            self.meta.wait_in_sync(node)
+            self.assertSucceeds("node", "rebuild", node.addr)
+        self.wait_settled(kept)
+
+    def test_slots_return_after_the_removal_of_their_claimant(self):
+        successor, replica = self.lose_lease()
+        wait_until(lambda: not self.owns_slots(successor), 30, "the primary to drop its slots")
+        self.claim([successor])
+        replica.thaw()
+        self.shard.remove(self.old)
+        wait_until(lambda: self.state(successor, "lease") == "held", 30, "the lease to return")
+        for node in self.cluster.live_nodes():
+            with node.client() as direct:
+                wait_until(lambda: direct("CLUSTER", "FORGET", self.old.id) == b"OK" or self.old.id.encode() not in direct("CLUSTER", "NODES"), 30)  # noqa: B023
+        self.service.start()
+        self.wait_settled(successor)
+
+    @pytest.mark.timing
+    def test_writes_pause_for_less_than_300_ms(self):
+        successor, syncs = self.kill_primary(), self.full_syncs()
+        pauses = {True: [], False: []}
+        for claims in [True, False] * 7:
+            with self.time_writes() as times:
+                if claims:
+                    self.claim()
+                wait_until(lambda end=time.monotonic() + 0.4: times[-1] > end, 30, "more writes")
+            pauses[claims].append(1000 * max(b - a for a, b in zip(times, times[1:])))
+        for claims, values in pauses.items():
+            print("longest pause %s a claim: median %.0f ms, max %.0f ms" % ("with" if claims else "without", statistics.median(values), max(values)))
+        self.assertLess(max(pauses[True]), 300 * harness.TIME_SCALE)
+        self.assertEqual((self.full_syncs(), self.state(successor, "repeated_takeovers")), (syncs, "7"))
+
+    @contextlib.contextmanager
+    def time_writes(self):
+        """Yields the times at which durable writes were acknowledged. Only the one in flight and the next may be in doubt."""
+        times, errors, stop = [time.monotonic()], [], threading.Event()
+
+        def write():
+            while not stop.is_set():
+                reply = self.c("INCR", self.key)
+                if isinstance(reply, ReplyError):
+                    errors.append(reply)
+                else:
+                    times.append(time.monotonic())
+
+        thread = threading.Thread(target=write)
+        thread.start()
+        try:
+            yield times
+        finally:
+            stop.set()
+            thread.join()
+        self.assertIn([error.code for error in errors], ([], ["INDOUBT"], ["INDOUBT"] * 2), errors)
+
+
+class FormerPrimaries(Base):
+    def test_reshard_names_the_node_and_continues_after_its_removal(self):
+        """The removed node then resumes."""
+        successor = self.freeze_in_script()
+        status, text = self.cli("reshard", "--slots", 1, "--from", successor.addr, "--to", self.other.addr)
+        self.assertEqual(status, 1, text)
+        self.assertIn("`keyway-cli node remove %s`" % self.old.addr, text)
+        self.assertIn(self.old.addr + " is a former primary", self.cli("status", "--json")[1])
+        self.assertIn("Warning: Make sure that the removed node's process has exited", self.assertSucceeds("node", "remove", self.old.addr))
+        self.shard.remove(self.old)
+        self.wait_slots(successor, 8191)
+        self.claim()
+        self.old.thaw()
+        wait_until(lambda: not self.owns_slots(self.old), 30, "the removed node to give up its slots")
+        self.wait_settled(successor)
+
+    def finish_window_without_the_former_primary(self, is_source):
+        """The window is opened and finished by hand, so that the freeze is certain to be inside it."""
+        key = self.cluster.key(0 if is_source else 1, n=1)
+        slot = harness.slot_of(key)
+        self.c.ok("SET", key, "moved")
+        self.before_freeze = lambda: self.cluster.move(slot, self.other if is_source else self.old).begin()
+        successor = self.freeze_in_script()
+        self.cluster.migrate_slot(slot, self.other if is_source else successor)
+        self.wait_slots(successor, 8191 if is_source else 8193)
+        self.old.thaw()
+        self.wait_settled(successor)
+        self.assertEqual(self.c("GET", key), b"moved")
+
+    def test_a_source_resumes_in_a_script_after_its_window_was_finished(self):
+        self.finish_window_without_the_former_primary(is_source=True)
+
+    def test_a_target_resumes_in_a_script_after_its_window_was_finished(self):
+        self.finish_window_without_the_former_primary(is_source=False)
+
+
+class ManualChanges(Base):
+    @pytest.mark.core
+    def test_a_failover_without_the_service(self):
+        replica, syncs = self.shard[1], self.full_syncs()
+        self.service.kill()
+        with replica.client() as direct:
+            for option in ((), ("FORCE",), ("TAKEOVER",)):
+                self.assertIn("keyway-cli failover offline", direct("CLUSTER", "FAILOVER", *option).text)
+            self.assertIn("keyway-cli node remove", direct("CLUSTER", "REPLICATE", self.other.id).text)
+        self.assertSucceeds("failover", "offline", replica.addr, "--dry-run")
+        self.assertIn("not a replica", self.cli("failover", "offline", self.old.addr)[1])
+        self.assertSucceeds("failover", "offline", replica.addr)
+        self.wait_settled(replica)
+        self.service.start()
+        self.assertIs(self.wait_replaced(self.old), replica)
+        self.wait_settled(replica)
+        self.assertEqual(self.full_syncs(), syncs)
+
+    def test_a_forced_failover_without_the_service(self):
+        replica = self.shard[1]
+        self.service.kill()
+        self.old.kill()
+        self.assertIn("keyway-cli failover offline", self.cli("failover", replica.addr)[1])
+        self.assertIn("pass --force", self.cli("failover", "offline", replica.addr)[1])
+        self.assertSucceeds("failover", "offline", replica.addr, "--force")
+        self.wait_settled(replica)
+        self.old.start()
+        self.service.start()
+        self.assertIs(self.wait_replaced(self.old), replica)
+        self.wait_settled(replica)
+
+    def test_a_forced_failover_without_the_service_keeps_the_best_data(self):
+        _, empty, replica = self.shard
+        self.service.kill()
+        self.cluster.move(0, self.other).begin()
+        for node in (self.old, empty):
+            node.kill()
+        shutil.rmtree(os.path.join(empty.dir, "appendonlydir"))
+        self.assertIn("migrating", self.cli("failover", "offline", replica.addr, "--force")[1])
+        self.other("CLUSTER", "SETSLOT", 0, "STABLE")
+        if "valkey_version" not in replica.info("server"):  # whose replicas keep the mark
+            self.assertIn(replica.addr + " has more data", self.cli("failover", "offline", empty.start().addr, "--force")[1])
+
+    def test_the_later_of_two_independent_orders_wins(self):
+        _, first, second = self.shard
+        self.c.ok("CONFIG", "SET", "durable", 0)
+        for process in (self.service, self.old, second):
+            process.kill()
+        self.assertSucceeds("failover", "offline", first.addr, "--force")
+        first.kill()
+        self.assertSucceeds("failover", "offline", second.start().addr, "--force")
+        self.count = int(self.c.ok("GET", self.key))
+        self.write()
+        first.start()
+        self.service.start()
+        wait_until(lambda: self.recorded_primary() is second, 30, "the later order to be recorded")
+        self.wait_settled(second)
+
+    def test_a_forced_failover_to_a_replica_without_the_module_stands(self):
+        replica = self.shard[1].restart(module=False)
+        wait_until(lambda: replica.info("replication").get("master_link_status") == "up", 30, "the replica to synchronize")
+        self.service.keyway("FAILOVER", self.old.id, "TO", replica.id, "FORCE")
+        self.wait_settled(replica)
+
+    def test_valkey_shuts_down_with_a_failover(self):
+        if not self.old.info("server").get("valkey_version", "").startswith("9."):
+            self.skipTest("needs Valkey 9")
+        with self.assertRaises((harness.ConnectionClosed, OSError)):
+            self.old("SHUTDOWN", "FAILOVER")
+        self.assertEqual(self.old.proc.wait(30), 0)
+        self.wait_settled(self.wait_replaced(self.old))
+
+    def test_an_old_backup_of_the_metadata_does_not_restore_old_roles(self):
+        path = os.path.join(self.cluster.dir, "backup")
+        self.assertSucceeds("meta", "backup", path)
+        successor = self.kill_primary()
+        self.service.kill()
+        self.service.wipe()
+        self.old.start()
+        self.service.start()
+        self.meta.wait_format_level()
+        self.assertSucceeds("meta", "restore", path)
+        self.assertIs(self.wait_replaced(self.old), successor)
+        self.wait_settled(successor)
+
+    def test_a_shard_without_orders_follows_gossip(self):
+        replica = self.shard[1]
+        self.service("CONFIG", "SET", "failover", "no")
+        wait_until(lambda: all(self.state(node, "order_term") == "0" for node in self.shard), 30, "the orders to end")
+        replica("CLUSTER", "FAILOVER")
+        self.assertIs(self.wait_replaced(self.old), replica)
+        self.service("CONFIG", "SET", "failover", "yes")
+        wait_until(lambda: all(self.state(node, "order_primary") == replica.id for node in self.shard), 30, "new orders")
+        self.wait_settled(replica)
