@@ -153,9 +153,9 @@ int kw_topology_find_addr(const struct kw_topology *topo, const char *host, unsi
 static bool node_equal(const struct kw_topo_node *a, const struct kw_topo_node *b) {
     return strcmp(a->id, b->id) == 0 && a->port == b->port && strcmp(a->host, b->host) == 0 &&
            strcmp(a->name, b->name) == 0 && a->primary == b->primary && a->failed == b->failed &&
-           a->reachable == b->reachable && a->fenced == b->fenced && a->leaving == b->leaving &&
-           a->suspect == b->suspect && a->has_open_slots == b->has_open_slots && a->primary_index == b->primary_index &&
-           a->config_epoch == b->config_epoch && a->sync == b->sync;
+           a->reachable == b->reachable && a->replaced == b->replaced && a->fenced == b->fenced &&
+           a->leaving == b->leaving && a->suspect == b->suspect && a->has_open_slots == b->has_open_slots &&
+           a->primary_index == b->primary_index && a->config_epoch == b->config_epoch && a->sync == b->sync;
 }
 
 bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b) {

@@ -48,6 +48,7 @@ struct kw_topo_node {
     bool leaving;           /* planned failover; only durable writes wait for the new primary */
     bool has_open_slots;    /* it reports that it is migrating or importing a slot */
     bool reachable;         /* the node responds on its control link, and is still a member */
+    bool replaced;          /* a former primary that has not rejoined its shard, according to the slot map */
     enum kw_sync sync;      /* from the latest slot map; unknown while the metadata service is unreachable */
     int primary_index;      /* index of a replica's primary; its own for a primary; -1 if unknown */
     unsigned slot_count;    /* number of slots owned */

@@ -421,6 +421,7 @@ static struct kw_topology *build_nodes(struct merge *m) {
         uint64_t listed_epoch = from->owns && !from->role_from->primary ? 0 : from->role_from->epoch;
         node->config_epoch = listed_epoch > from->claim_epoch ? listed_epoch : from->claim_epoch;
         node->reachable = from->self_view && from->self_view->used;
+        node->replaced = from->replaced;
         from->out = (int)i;
         if (node->config_epoch > topo->cluster_epoch) topo->cluster_epoch = node->config_epoch;
     }

@@ -47,9 +47,9 @@ struct scan {
     unsigned step_count;
 };
 
-/* During a migration, keys may be on a shard that owns no slots yet. A replaced primary also looks like one. */
+/* During a migration, keys may be on a shard that owns no slots yet, even while it does not respond. */
 static bool may_be_new_shard(const struct kw_topo_node *node) {
-    return node->primary && node->slot_count == 0 && node->reachable && !node->failed;
+    return node->primary && node->slot_count == 0 && !node->replaced && !node->failed;
 }
 
 /* Uses the topology, because in the worker's routing table a MOVED during a failover would split one shard in two. */

@@ -90,6 +90,18 @@ class EmptyRestart(Base):
 
 
 class NewShard(Base):
+    def test_a_scan_waits_while_it_is_stalled(self):
+        self.service.keyway("FAILOVER", "PAUSE")
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "cluster-node-timeout", 600000)
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
+        self.addCleanup(proxy.stop)
+        wait_until(lambda: "Node %s is reachable" % self.primary.addr in proxy.log(), 30, "the proxy to connect")
+        self.primary.freeze()
+        wait_until(lambda: "Node %s is unreachable" % self.primary.addr in proxy.log(), 30, "the proxy to notice")
+        with proxy.client() as c:
+            self.assertNotEqual(c.ok("SCAN", 0, "COUNT", 10**6)[0], b"0")
+
     def test_it_dies_while_a_replica_restarts(self):
         self.replicas[1].kill()
         self.primary.kill()
