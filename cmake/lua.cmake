@@ -26,7 +26,7 @@ cmake_minimum_required(VERSION 3.22)
 # Keywords, and the globals of Lua and the server. Minifying renames every other variable.
 set(reserved_names
   and break do else elseif end false for function if in local nil not or repeat return then true until while
-  _G ARGV KEYS bit cjson cmsgpack coroutine error getfenv ipairs load loadstring math next pairs pcall rawget rawset redis
+  _G ARGV KEYS assert bit cjson cmsgpack coroutine error getfenv ipairs load loadstring math next pairs pcall rawget rawset redis
   select server setfenv setmetatable string struct table tonumber tostring type unpack xpcall)
 
 # Sets VARIABLE to the text of the file, with its --#include lines expanded.

@@ -12,6 +12,7 @@
 #include "module/blocked_client_order.h"
 #include "module/families.h"
 #include "module/filter/filter.h"
+#include "module/followed_keys.h"
 #include "module/lease/lease.h"
 #include "module/lease/orders.h"
 #include "module/lease/stop_serving.h"
@@ -185,6 +186,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.managed", kw_managed_command, "fast no-auth allow-stale"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
         {"kw.create", create_command, "write fast"},
+        {"kw.follow", kw_follow_command, "no-slowlog no-monitor"},
         {"kw.import", kw_import_command, "fast may-replicate"},
         {"kw.families", kw_families_command, "fast deny-script"},
         {"kw.move", kw_move_command, "write admin deny-script no-slowlog"},

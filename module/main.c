@@ -10,6 +10,7 @@
 #include "module/commands.h"
 #include "module/families.h"
 #include "module/filter/filter.h"
+#include "module/followed_keys.h"
 #include "module/lease/aof_record.h"
 #include "module/lease/divergence.h"
 #include "module/lease/lease.h"
@@ -57,6 +58,7 @@ static void on_loop(bool after_sleep) {
 /* Keys may have disappeared without a keyspace event. */
 static void recheck_keys(bool are_replaced) {
     if (kw_locked_slots > 0) kw_locks_invalidate();
+    if (are_replaced) kw_follow_stop();
     kw_queues_expire_versions(are_replaced);
     kw_queues_tick();
 }
@@ -67,6 +69,7 @@ static void on_timer(void) {
     if (kw_lease_file_is_diverged()) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
     kw_aof_invalidate();
     kw_databases_tick();
+    kw_follow_tick();
     recheck_keys(false);
     kw_stable_slots_tick();
 }
@@ -76,6 +79,7 @@ static void start_term(void) {
     kw_steps_on_new_term();
     kw_stable_slots_forget();
     kw_families_reset_search();
+    kw_follow_stop();
     kw_families_are_stale = true;
     kw_identity_invalidate();
 }

@@ -213,6 +213,9 @@ static void plan_measure(const redisReply *plan, unsigned total_slots) {
         (void)printf(", including the large key '%s' (%s)", size.large_keys[0].name,
                      kw_cli_amount_bytes(amount, size.large_keys[0].bytes));
     (void)puts(".");
+    if (size.large_keys[0].bytes > 0)
+        (void)puts(
+            "Without atomic migration, commands such as SPOP and LREM make a large key's writers wait for its copy.");
 }
 
 /* Prompts for confirmation, but only on a terminal. */

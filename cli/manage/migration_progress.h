@@ -22,8 +22,8 @@ extern struct kw_cli_migration_request kw_cli_migration;
 
 #define KW_CLI_LARGE_OPTION(mask)                                                                                      \
     KW_CLI_OPTION("large", NULL,                                                                                       \
-                  "Also migrate slots that may delay clients: those with a large numbered database, or with a key "    \
-                  "that would block a node for longer than 'move-max-block-ms'",                                       \
+                  "Also migrate slots that may delay clients: those with a large numbered database, or a large key "   \
+                  "that cannot be copied in parts",                                                                    \
                   .flag = &kw_cli_migration.large, .actions = (mask))
 #define KW_CLI_MIGRATION_OPTIONS                                                                                       \
     KW_CLI_LARGE_OPTION(0), KW_CLI_YES_OPTION(0),                                                                      \

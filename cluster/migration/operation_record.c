@@ -17,7 +17,7 @@
 
 static const char *const steps[KW_MIGRATION_STEPS] = {
     [KW_MIGRATION_READY] = "ready",   [KW_MIGRATION_OPEN] = "open",   [KW_MIGRATION_CLAIM] = "claim",
-    [KW_MIGRATION_ATOMIC] = "atomic", [KW_MIGRATION_ENDED] = "ended",
+    [KW_MIGRATION_ATOMIC] = "atomic", [KW_MIGRATION_ENDED] = "ended", [KW_MIGRATION_STAGING] = "staging",
 };
 
 /*
@@ -41,7 +41,8 @@ static void check_invariants(const void *object) {
  * could not move the window. After ENDED, a new operation begins.
  */
 static const struct kw_sm migration_sm = {
-    .next[KW_MIGRATION_READY] = STEP(READY) | STEP(OPEN) | STEP(ATOMIC) | STEP(ENDED),
+    .next[KW_MIGRATION_READY] = STEP(READY) | STEP(STAGING) | STEP(OPEN) | STEP(ATOMIC) | STEP(ENDED),
+    .next[KW_MIGRATION_STAGING] = STEP(READY) | STEP(OPEN),
     .next[KW_MIGRATION_OPEN] = STEP(OPEN) | STEP(CLAIM),
     .next[KW_MIGRATION_CLAIM] = STEP(READY),
     .next[KW_MIGRATION_ATOMIC] = STEP(READY),

@@ -16,11 +16,12 @@
 #define KW_MIGRATION_KEY "move"
 
 enum kw_migration_step {
-    KW_MIGRATION_READY,  /* no slot is open; the migration can stop here */
-    KW_MIGRATION_OPEN,   /* the window's keys are being moved; must run to completion */
-    KW_MIGRATION_CLAIM,  /* the target has all of the window's keys, and takes ownership */
-    KW_MIGRATION_ATOMIC, /* replaces OPEN and CLAIM: the nodes migrate the window atomically */
-    KW_MIGRATION_ENDED,  /* the result, kept until the next migration */
+    KW_MIGRATION_READY,   /* no slot is open; the migration can stop here */
+    KW_MIGRATION_STAGING, /* the window's one slot is not open yet, and its large keys are being copied in parts */
+    KW_MIGRATION_OPEN,    /* the window's keys are being moved; must run to completion */
+    KW_MIGRATION_CLAIM,   /* the target has all of the window's keys, and takes ownership */
+    KW_MIGRATION_ATOMIC,  /* replaces OPEN and CLAIM: the nodes migrate the window atomically */
+    KW_MIGRATION_ENDED,   /* the result, kept until the next migration */
     KW_MIGRATION_STEPS,
 };
 
@@ -70,7 +71,7 @@ struct kw_migration_op {
     enum kw_migration_fallback fallback; /* of the first window that had one */
     bool cancelled;                      /* stop after the current window */
     bool paused;                         /* start no new window until resumed */
-    bool large;                          /* move keys of any size, even if that blocks a node */
+    bool large;                          /* also move large databases, and large keys that cannot be divided */
     unsigned total, moved, skipped;      /* slots: total, migrated and skipped */
     unsigned long long keys;             /* keys moved */
     struct kw_slot_set window;

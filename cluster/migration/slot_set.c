@@ -16,12 +16,6 @@ unsigned kw_slot_set_next(const struct kw_slot_set *set, unsigned slot) {
     return slot < KW_SLOT_COUNT ? slot : KW_SLOT_COUNT;
 }
 
-unsigned kw_slot_set_last(const struct kw_slot_set *set) {
-    unsigned slot = KW_SLOT_COUNT;
-    while (slot > 0 && !kw_slot_set_has(set, slot - 1)) slot--;
-    return slot > 0 ? slot - 1 : KW_SLOT_COUNT;
-}
-
 void kw_slot_set_subtract(struct kw_slot_set *set, const struct kw_slot_set *other) {
     for (size_t i = 0; i < KW_ARRAY_LEN(set->bits); i++) set->bits[i] &= ~other->bits[i];
 }

@@ -23,8 +23,6 @@ static inline void kw_slot_set_remove(struct kw_slot_set *set, unsigned slot) {
 unsigned kw_slot_set_count(const struct kw_slot_set *set);
 /* Returns the lowest member at or above `slot`, or KW_SLOT_COUNT if there is none. */
 unsigned kw_slot_set_next(const struct kw_slot_set *set, unsigned slot);
-/* Returns the highest member, or KW_SLOT_COUNT if the set is empty. */
-unsigned kw_slot_set_last(const struct kw_slot_set *set);
 /* Removes the members of `other` from `set`. */
 void kw_slot_set_subtract(struct kw_slot_set *set, const struct kw_slot_set *other);
 

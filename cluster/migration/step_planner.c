@@ -6,6 +6,12 @@
  *
  * A batch is LOCK* - SEND* - FORGET* - UNLOCK. CONFIRM follows each action with a star.
  *
+ * A slot with large keys has a window of its own, which starts with:
+ *
+ *   MEASURE - RECORD staging - STAGE - COPY, COPY ... - UNSTAGE - RECORD open
+ *
+ * A batch of large keys is COPY, COPY ... - LOCK - COPY ... COPY* - SEND* - FORGET* - UNLOCK.
+ *
  * If the nodes support atomic migration:
  *
  *   MEASURE - RECORD atomic - POLL, POLL ... - SETTLE - RECORD ready
@@ -15,7 +21,8 @@
  *     copy. ACCEPT deletes those of unsent keys and restores lost ones, and the batch continues with FORGET.
  *   - A transaction takes a lock while the window is being marked, or a promoted replica has an old one. ACCEPT has not
  *     run then, so the target has no keys, and the slots can be unmarked until the transaction ends.
- *   - A large key blocks both nodes. Its size is recorded first, so that no leader mistakes that for a failure.
+ *   - A large key that cannot be divided blocks both nodes. Its size is recorded first, so that no leader mistakes
+ *     that for a failure.
  *   - The source dies. Its successor is promoted and marked as migrating atomically (meta/failover/promotion_steps.c).
  *   - The source dies after TAKE. An uninformed successor would reclaim the slots, and the target would drop their
  *     keys, so the failover waits until the successor has heard of TAKE. A forced one unassigns the slots instead.
@@ -63,6 +70,25 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
     }
 }
 
+/* Plans the copy of large keys before their slot opens. RECORD opens it only if the copies were not discarded. */
+static void plan_staging(struct kw_migration_next *next, const struct kw_migration_input *input) {
+    const struct kw_migration_progress *progress = &input->progress;
+    bool must_stop = input->op->cancelled || input->op->paused || input->hold || input->target_full;
+    if (!input->nodes_known || progress->discarded) {
+        next->action = KW_MIGRATION_RECORD;
+    } else if (!input->target_up || (!input->source_up && !must_stop)) {
+        wait_for(next, RETRY_MS, "a primary is unreachable");
+    } else if (must_stop) {
+        next->action = KW_MIGRATION_DISCARD;
+    } else if (!progress->staged) {
+        next->action = KW_MIGRATION_STAGE;
+    } else if (progress->copy == KW_COPY_RUNNING) {
+        next->action = KW_MIGRATION_COPY;
+    } else {
+        next->action = progress->unstaged ? KW_MIGRATION_RECORD : KW_MIGRATION_UNSTAGE;
+    }
+}
+
 /* Plans the transfer of the window's keys. */
 static void plan_open(struct kw_migration_next *next, const struct kw_migration_input *input) {
     KW_ASSERT(input->op->transfer_count > 0);
@@ -80,6 +106,8 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
         next->why = "the source or target shard has no replica with the latest keys yet";
     } else if (!progress->opened) {
         next->action = KW_MIGRATION_ACCEPT;
+    } else if (progress->copy == KW_COPY_RUNNING && progress->batch <= KW_BATCH_LOCKED) {
+        next->action = KW_MIGRATION_COPY;
     } else if (progress->batch == KW_BATCH_LOCKED) {
         next->action = KW_MIGRATION_SEND;
     } else if (progress->batch != KW_BATCH_NONE) {
@@ -137,13 +165,16 @@ void kw_migration_plan(struct kw_migration_next *next, const struct kw_migration
         wait_for(next, RETRY_MS, NULL); /* failover takes priority */
     } else if (input->op->step == KW_MIGRATION_READY) {
         plan_ready(next, input);
+    } else if (input->op->step == KW_MIGRATION_STAGING) {
+        plan_staging(next, input);
     } else if (input->op->step == KW_MIGRATION_OPEN) {
         plan_open(next, input);
     } else {
         plan_claim(next, input);
     }
     /* No keys are locked during a pause. */
-    bool blocks_source = next->action == KW_MIGRATION_LOCK || next->action == KW_MIGRATION_MEASURE;
+    bool blocks_source = next->action == KW_MIGRATION_LOCK || next->action == KW_MIGRATION_MEASURE ||
+                         (next->action == KW_MIGRATION_COPY && input->progress.batch == KW_BATCH_NONE);
     if (blocks_source && input->pause_ms) wait_for(next, input->pause_ms, NULL);
 }
 
@@ -167,6 +198,17 @@ void kw_migration_advance(struct kw_migration_progress *progress, enum kw_migrat
     }
 }
 
+/* The source keeps no backup of a large key, so the target's replicas must have its copy before SEND deletes it. */
+void kw_migration_advance_copy(struct kw_migration_progress *progress, enum kw_migration_action action,
+                               enum kw_migration_copy outcome) {
+    KW_ASSERT(action == KW_MIGRATION_COPY || action == KW_MIGRATION_LOCK || action == KW_MIGRATION_SEND);
+    progress->copy = outcome;
+    if (action != KW_MIGRATION_LOCK && progress->batch != KW_BATCH_LOCKED) return;
+    progress->batch = outcome == KW_COPY_NONE ? KW_BATCH_SENT : KW_BATCH_LOCKED;
+    progress->unconfirmed = outcome != KW_COPY_RUNNING;
+}
+
 bool kw_migration_confirms_target(const struct kw_migration_progress *progress) {
-    return progress->opened && (progress->batch == KW_BATCH_NONE || progress->batch == KW_BATCH_SENT);
+    return progress->opened &&
+           (progress->batch == KW_BATCH_NONE || progress->batch == KW_BATCH_SENT || progress->copy == KW_COPY_READY);
 }

@@ -24,22 +24,31 @@ enum kw_migration_batch {
     KW_BATCH_FORGOTTEN, /* the source has dropped the backup */
 };
 
+/* How far the copy of a slot's large keys has come. While it is not NONE, LOCK and SEND apply to those keys. */
+enum kw_migration_copy {
+    KW_COPY_NONE,
+    KW_COPY_RUNNING,
+    KW_COPY_READY, /* the target has acknowledged everything that the source has read */
+};
+
 /* This leader's knowledge of the committed step. Zeroed for a new leader and after an uncertain result. */
 struct kw_migration_progress {
-    uint64_t quiet_ms;  /* earlier commands may take effect until then; 0 if none */
-    bool ready;         /* READY: the target is serving clients */
-    bool measured;      /* the next window is chosen */
-    bool begun;         /* OPEN, and below: the keys that the target may have lost are known */
-    bool marked;        /* the source redirects clients to the target for missing keys */
-    bool opened;        /* the target is importing the window, and lost keys are restored */
-    bool unconfirmed;   /* the replicas may lack the last step */
-    bool empty;         /* the source has no keys left */
-    bool cleared;       /* the source has no backup copies left */
-    bool atomic_failed; /* ATOMIC: the window has not moved, and no node has a job for it */
-    bool claimed;       /* CLAIM, and below: the target reports that it owns the window */
-    bool notified;      /* the source and the other primaries were notified */
-    bool settled;       /* no node has a higher epoch */
+    uint64_t quiet_ms;                /* earlier commands may take effect until then; 0 if none */
+    bool ready;                       /* READY: the target is serving clients */
+    bool measured;                    /* the next window is chosen */
+    bool begun;                       /* OPEN, and below: the keys that the target may have lost are known */
+    bool marked;                      /* the source redirects clients to the target for missing keys */
+    bool opened;                      /* the target is importing the window, and lost keys are restored */
+    bool unconfirmed;                 /* the replicas may lack the last step */
+    bool empty;                       /* the source has no keys left */
+    bool cleared;                     /* the source has no backup copies left */
+    bool atomic_failed;               /* ATOMIC: the window has not moved, and no node has a job for it */
+    bool claimed;                     /* CLAIM, and below: the target reports that it owns the window */
+    bool notified;                    /* the source and the other primaries were notified */
+    bool settled;                     /* no node has a higher epoch */
+    bool staged, unstaged, discarded; /* STAGING: the actions of those names have run */
     enum kw_migration_batch batch;
+    enum kw_migration_copy copy;
     /* OPEN: the key size to record before the next key may be sent; 0 if none */
     unsigned long long large_bytes;
 };
@@ -72,6 +81,10 @@ enum kw_migration_action {
     KW_MIGRATION_UNLOCK,  /* let clients use the batch's keys again */
     KW_MIGRATION_CONFIRM, /* wait until the replicas that could be promoted have the last step */
     KW_MIGRATION_CLEAR,   /* verify that the source is empty, and delete its backup */
+    KW_MIGRATION_STAGE,   /* let the target store hidden copies in the window's slot */
+    KW_MIGRATION_COPY,    /* copy the next part of the large keys, and their changes */
+    KW_MIGRATION_UNSTAGE, /* close the slot on the target again, and keep the copies */
+    KW_MIGRATION_DISCARD, /* close it, and delete them */
     KW_MIGRATION_POLL,    /* start, watch or cancel the nodes' atomic migration */
     KW_MIGRATION_TAKE,    /* assign the window to the target */
     KW_MIGRATION_NOTIFY,  /* notify the other nodes */
@@ -91,6 +104,10 @@ void kw_migration_plan(struct kw_migration_next *next, const struct kw_migration
 /* Records that an action from BEGIN to CONFIRM has achieved its goal. The caller sets the fields that depend on
  * replies. */
 void kw_migration_advance(struct kw_migration_progress *progress, enum kw_migration_action action);
+
+/* Records the outcome of COPY, or of LOCK or SEND for large keys. NONE means that the source has none of them left. */
+void kw_migration_advance_copy(struct kw_migration_progress *progress, enum kw_migration_action action,
+                               enum kw_migration_copy outcome);
 
 /* Returns true if CONFIRM must wait for the target's replicas too. It always waits for those of the source. */
 bool kw_migration_confirms_target(const struct kw_migration_progress *progress);

@@ -108,13 +108,17 @@ static struct flags parse_flags(struct kw_arg field) {
     return f;
 }
 
-/* [slot->-id] is migrating, [slot-<-id] is importing. Anything else in brackets is ignored. */
-static bool parse_open_slot(struct kw_topo_view *view, struct kw_arg token) {
+/*
+ * [slot->-id] is migrating, [slot-<-id] is importing. Anything else in brackets is ignored. A node that imports a slot
+ * from itself has only hidden copies there (meta/migration/copy_in_parts.c).
+ */
+static bool parse_open_slot(struct kw_topo_view *view, struct kw_arg token, const struct kw_topo_view_node *node) {
     struct kw_arg inner = {token.data + 1, token.len - 1};
     struct kw_arg slot = kw_arg_cut(&inner, '-');
     uint64_t number;
     if (!kw_arg_uint(slot, KW_SLOT_COUNT - 1, &number)) return false;
-    if (inner.len > 0 && (inner.data[0] == '>' || inner.data[0] == '<')) {
+    bool names_itself = memmem(token.data, token.len, node->id, KW_TOPO_ID_LEN);
+    if (inner.len > 0 && (inner.data[0] == '>' || (inner.data[0] == '<' && !names_itself))) {
         view->open_slots[number / 64] |= UINT64_C(1) << (number % 64);
     }
     return true;
@@ -125,7 +129,7 @@ static bool parse_slots(struct kw_topo_view *view, struct kw_arg rest, unsigned 
         struct kw_arg token = kw_arg_cut(&rest, ' ');
         if (token.len == 0) continue;
         if (token.data[0] == '[') {
-            if (!parse_open_slot(view, token)) return false;
+            if (!parse_open_slot(view, token, &view->nodes[index])) return false;
             continue;
         }
         bool range = memchr(token.data, '-', token.len) != NULL;

@@ -34,6 +34,29 @@ static void on_up(void *ctx) {
     kw_task_schedule(&mig->task, 0);
 }
 
+static struct kw_control_link *new_link(struct kw_migration *mig, const struct kw_map_node *node, bool is_lane) {
+    struct kw_control_link_options options = {
+        .host = node->host,
+        .port = node->port,
+        .auth = mig->options.auth,
+        .command_timeout_ms = COMMAND_TIMEOUT_MS,
+        .reply_max = REPLY_MAX,
+        .on_up = is_lane ? NULL : on_up,
+        .ctx = mig,
+    };
+    return kw_control_link_new(mig->task.timer.loop, &options);
+}
+
+static void disconnect(struct kw_migration_peer *peer) {
+    if (peer->link) kw_control_link_close(peer->link, NULL, NULL);
+    peer->link = NULL;
+    for (unsigned i = 0; i < KW_MIGRATION_LANES; i++) {
+        struct kw_control_link *lane = peer->lanes[i];
+        peer->lanes[i] = NULL;
+        if (lane) kw_control_link_close(lane, NULL, NULL);
+    }
+}
+
 /* Connects to the current address of the primary of the shard of `node`, or disconnects if that is unknown. */
 static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *peer, const char *node) {
     const struct kw_map *map = kw_migration_map(mig);
@@ -41,23 +64,17 @@ static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *pee
     const char *id = index >= 0 ? map->nodes[index].id : "";
     char address[sizeof(peer->address)] = "";
     if (index >= 0) snprintf(address, sizeof(address), "%s:%u", map->nodes[index].host, map->nodes[index].port);
-    if (strcmp(id, peer->id) == 0 && strcmp(address, peer->address) == 0) return;
-    memcpy(peer->address, address, sizeof(address));
-    if (peer->link) kw_control_link_close(peer->link, NULL, NULL);
-    peer->link = NULL;
-    peer->lagging_ms = 0;
-    snprintf(peer->id, sizeof(peer->id), "%s", id);
-    if (index < 0) return;
-    struct kw_control_link_options options = {
-        .host = map->nodes[index].host,
-        .port = map->nodes[index].port,
-        .auth = mig->options.auth,
-        .command_timeout_ms = COMMAND_TIMEOUT_MS,
-        .reply_max = REPLY_MAX,
-        .on_up = on_up,
-        .ctx = mig,
-    };
-    peer->link = kw_control_link_new(mig->task.timer.loop, &options);
+    if (strcmp(id, peer->id) != 0 || strcmp(address, peer->address) != 0) {
+        memcpy(peer->address, address, sizeof(address));
+        disconnect(peer);
+        peer->lagging_ms = 0;
+        snprintf(peer->id, sizeof(peer->id), "%s", id);
+        if (index >= 0) peer->link = new_link(mig, &map->nodes[index], false);
+    }
+    if (index < 0 || peer->lanes[0] || !mig->fallback || mig->op.total < KW_MIGRATION_LANES ||
+        !kw_migration_is_valkey(mig, peer))
+        return;
+    for (unsigned i = 0; i < KW_MIGRATION_LANES; i++) peer->lanes[i] = new_link(mig, &map->nodes[index], true);
 }
 
 /* A large key delays the replies, and a repair reads it from the source. */
@@ -121,6 +138,13 @@ static void update_peer_ids(const struct kw_migration *mig, struct kw_migration_
     memcpy(op->transfers[0].to, mig->to.id, sizeof(mig->to.id));
 }
 
+/* A slot that has filled the target is skipped, because its next copy would do so again. */
+static void end_staging(const struct kw_migration *mig, struct kw_migration_op *next) {
+    bool opens = !mig->progress.discarded && mig->from.link && mig->to.link;
+    kw_migration_op_transition(next, opens ? KW_MIGRATION_OPEN : KW_MIGRATION_READY);
+    if (!opens && mig->parts.lacks_memory) kw_migration_op_skip(next, &mig->op.window, KW_MIGRATION_NO_ROOM);
+}
+
 static bool record_next(struct kw_migration *mig) {
     struct kw_migration_op next;
     struct kw_map *map = NULL;
@@ -144,10 +168,13 @@ static bool record_next(struct kw_migration *mig) {
         if (next.transfer_count < mig->op.transfer_count || next.transfer_count == 0 ||
             kw_slot_set_count(&next.window) == 0) {
             kw_migration_op_transition(&next, KW_MIGRATION_READY);
+        } else if (mig->parts.slot >= 0) {
+            kw_migration_op_transition(&next, KW_MIGRATION_STAGING);
         } else {
             kw_migration_op_transition(&next, mig->fallback ? KW_MIGRATION_OPEN : KW_MIGRATION_ATOMIC);
         }
         break;
+    case KW_MIGRATION_STAGING: end_staging(mig, &next); break;
     case KW_MIGRATION_OPEN:
         if (mig->progress.large_bytes > next.large_bytes) {
             kw_migration_op_transition(&next, KW_MIGRATION_OPEN);
@@ -303,7 +330,7 @@ static void evaluate(uv_timer_t *timer) {
     const struct kw_migration_op *op = mig->op_version ? &mig->op : NULL;
     bool runs = op && op->step != KW_MIGRATION_ENDED && op->transfer_count > 0;
     struct kw_migration_next next;
-    if (mig->reconnected && mig->progress.begun) kw_migration_reset_progress(mig);
+    if (mig->reconnected && (mig->progress.begun || mig->progress.staged)) kw_migration_reset_progress(mig);
     mig->reconnected = false;
     connect_peer(mig, &mig->from, runs ? source_of(mig) : NULL);
     connect_peer(mig, &mig->to, runs ? op->transfers[0].to : NULL);
@@ -369,6 +396,8 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
         mig->alarm = NULL;
         mig->spare[0] = '\0';
         mig->keys = 0;
+        if (mig->op.step != KW_MIGRATION_OPEN) mig->parts = (struct kw_migration_parts){-1, .ack = mig->parts.ack};
+        if (mig->op.step == KW_MIGRATION_STAGING) mig->parts.slot = (int)kw_slot_set_next(&mig->op.window, 0);
         kw_str_clear(&mig->sending.unreleased);
     }
     kw_migration_op_deinit(&before);
@@ -406,6 +435,7 @@ void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
 static void destroy(void *owner) {
     struct kw_migration *mig = owner;
     kw_str_deinit(&mig->sending.unreleased);
+    kw_str_deinit(&mig->parts.ack);
     for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_node_command_deinit(&mig->sending.parts[i]);
     kw_node_command_deinit(&mig->repairs);
     kw_str_deinit(&mig->atomic_state.libraries);
@@ -423,6 +453,7 @@ void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migr
     mig->options = *options;
     mig->op.step = KW_MIGRATION_ENDED;
     mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
+    mig->parts.slot = -1;
     mig->from.migration = mig->to.migration = mig;
     kw_task_init(&mig->task, loop, options->raft_node, evaluate, destroy, mig);
 }

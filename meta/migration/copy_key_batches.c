@@ -30,12 +30,19 @@ enum {
     LARGE_BYTES = 1 << 20, /* a larger key must be recorded in the operation first */
     SIZES_VALID_MS = 5000, /* how long the sizes from MEASURE are trusted */
     RETRY_US = 300 * 1000, /* after a failed batch, so that clients get through between the attempts */
-    SIZE_SAMPLES = 5,      /* the default of MEMORY USAGE */
-    SAMPLED_FAILURES = 2,  /* after this many, the estimate may be what is wrong */
 };
 
 /* The replies of lock.lua and send.lua. */
-enum { LOCKED_NEXT_SLOT, LOCKED_BYTES, LOCKED_TOO_LARGE, LOCKED_LARGEST, LOCKED_SLOTS, LOCKED_KEYS, LOCKED_FIELDS };
+enum {
+    LOCKED_NEXT_SLOT,
+    LOCKED_BYTES,
+    LOCKED_TOO_LARGE,
+    LOCKED_LARGEST,
+    LOCKED_SLOTS,
+    LOCKED_KEYS,
+    LOCKED_NEEDS_PARTS,
+    LOCKED_FIELDS
+};
 enum { SENT_KEYS, SENT_EXPIRIES, SENT_NAMES, SENT_FAILURE, SENT_FIELDS };
 
 static bool is_array(const redisReply *reply, size_t elements) {
@@ -99,10 +106,7 @@ static void adapt_slot_count(struct kw_migration *mig) {
 
 static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
     long long keys = sent[SENT_KEYS]->integer, weight = mig->sending.bytes / KW_MIGRATION_KEY_BYTES;
-    if (keys > 0) {
-        mig->stall = (struct kw_migration_stall){0};
-        mig->sending.failures = 0;
-    }
+    if (keys > 0) mig->stall = (struct kw_migration_stall){0};
     kw_migration_record_work(mig, (unsigned)(weight > keys ? weight : keys));
     mig->sending.bytes = 0;
     mig->confirmed = ++mig->sending.parts_sent == mig->sending.part_count;
@@ -115,7 +119,6 @@ static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
 static void record_failure(struct kw_migration *mig, redisReply *const *sent) {
     kw_str_append(&mig->sending.unreleased, sent[SENT_NAMES]->str, sent[SENT_NAMES]->len);
     mig->sending.target_holds = false;
-    mig->sending.failures++;
     mig->confirmed = false;
     mig->sending.small = (struct kw_slot_set){0};
     mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
@@ -162,16 +165,21 @@ static unsigned migrate_ms(const struct kw_migration *mig) {
     return mig->expire_ms / 2 - KW_MIGRATION_EXPIRE_MS / 6;
 }
 
-/* See lua/scripts/migration/send.lua for the arguments. */
-static void send_batch(struct kw_migration *mig, kw_migration_reply_fn *fn) {
-    const struct kw_migration_sending *sending = &mig->sending;
+struct kw_node_command kw_migration_migrate_script(struct kw_migration *mig, const char *script, bool is_large) {
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
-    bool is_large = sending->largest_bytes > LARGE_BYTES;
-    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_send);
+    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, script);
     kw_node_command_text(&call, target->host);
     kw_node_command_number(&call, target->port);
     append_login(&call, mig->options.auth);
     kw_node_command_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : migrate_ms(mig));
+    return call;
+}
+
+/* See lua/scripts/migration/send.lua for the arguments. */
+static void send_batch(struct kw_migration *mig, kw_migration_reply_fn *fn) {
+    const struct kw_migration_sending *sending = &mig->sending;
+    struct kw_node_command call =
+        kw_migration_migrate_script(mig, kw_lua_migration_send, sending->largest_bytes > LARGE_BYTES);
     kw_node_command_number(&call, sending->keeps_values);
     kw_node_command_number(&call, sending->target_holds);
     kw_node_command_number(&call, sending->ticket);
@@ -234,6 +242,11 @@ static void record_locked(struct kw_migration *mig, redisReply *const *locked) {
     mig->progress.empty = kw_slot_set_next(&mig->op.window, sending->next_slot) == KW_SLOT_COUNT;
     mig->progress.unconfirmed = mig->progress.empty;                                       /* covers the last UNLOCK */
     mig->progress.large_bytes = 2 * (unsigned long long)locked[LOCKED_TOO_LARGE]->integer; /* room to grow */
+    if (!mig->confirmed && locked[LOCKED_NEEDS_PARTS]->integer) {
+        mig->parts.slot = (int)(sending->next_slot % KW_SLOT_COUNT);
+        mig->parts.has_ack = false;
+        mig->progress.copy = KW_COPY_RUNNING;
+    }
     kw_migration_record_work(mig, 0);
     if (!mig->confirmed) adapt_slot_count(mig);
 }
@@ -256,7 +269,8 @@ void kw_migration_lock_batch(struct kw_migration *mig) {
     kw_node_command_number(&call, keys);
     kw_node_command_number(&call, bytes < max_bytes ? bytes : max_bytes);
     kw_node_command_number(&call, mig->op.large_bytes > LARGE_BYTES ? (long long)mig->op.large_bytes : LARGE_BYTES);
-    kw_node_command_number(&call, sending->failures < SAMPLED_FAILURES ? SIZE_SAMPLES : 0);
+    kw_node_command_number(&call, kw_migration_max_bytes(mig));
+    kw_node_command_number(&call, kw_parts_are_supported(mig));
     unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);
     for (unsigned i = 0; i < sending->max_slots * KW_MIGRATION_BATCH_PARTS && slot < KW_SLOT_COUNT; i++) {
         kw_node_command_number(&call, slot);

@@ -14,11 +14,17 @@
 #include "meta/migration/slot_colocation.h"
 #include "raft/node.h"
 
+#define KW_MIGRATION_NO_ROOM "a slot's large keys would leave the target with less than 10% of its maxmemory free"
+
+enum { KW_MIGRATION_LANES = 32 };
+
 /* The source or target primary. */
 struct kw_migration_peer {
     struct kw_migration *migration;
     char id[KW_TOPO_ID_LEN + 1];
-    struct kw_control_link *link;    /* owned; may be NULL */
+    struct kw_control_link *link; /* owned; may be NULL */
+    /* Owned; all or none are NULL. Valkey blocks each SETSLOT until its replicas have it, so these wait together. */
+    struct kw_control_link *lanes[KW_MIGRATION_LANES];
     char address[KW_TOPO_ADDR_SIZE]; /* of `link` */
     long long offset;                /* CONFIRM: what its replicas must have; 0 until the first attempt has read it */
     char replid[KW_RUN_ID_LEN + 1];  /* CONFIRM: the replication ID of `offset` */
@@ -41,7 +47,6 @@ enum { KW_MIGRATION_BATCH_PARTS = 4 };
 struct kw_migration_sending {
     unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
     unsigned max_slots;     /* per SEND; 0 before the first */
-    unsigned failures;      /* batches that have failed in a row */
     bool stops_compression; /* on the source, around each batch */
     bool keeps_values;      /* the target has a replica, so the spare keeps each batch until it is confirmed */
     bool target_holds;      /* proxies hold back the target's notifications until they learn the keys of this batch */
@@ -57,6 +62,21 @@ struct kw_migration_sending {
     struct kw_str unreleased; /* owned; the keys of a failed batch whose notifications are still held back */
 };
 
+/* The copy of one slot's large keys (copy_in_parts.c). */
+struct kw_migration_parts {
+    int slot;          /* -1: none */
+    struct kw_str ack; /* owned; the target's latest reply, if `has_ack` */
+    bool has_ack;
+    bool has_failed;   /* the window's remaining keys are sent whole */
+    bool lacks_memory; /* the copies were discarded because the target was full */
+    /* Of the step in progress. */
+    bool is_active, is_ready;
+    enum kw_migration_copy outcome;
+    char sent_id[48];
+    unsigned cost, change_cost; /* in bytes, of the new elements and of the changes */
+    uint64_t source_us;
+};
+
 /* Migrates the windows of one transfer at a time. */
 struct kw_migration {
     struct kw_task task;
@@ -67,15 +87,17 @@ struct kw_migration {
     uint64_t failover;                 /* version of the failover's record; 0 if none runs, or it waits for us */
     struct kw_migration_peer from, to; /* of the first transfer */
     struct kw_migration_progress progress;
-    struct kw_migration_next step; /* the step in progress */
-    bool busy, step_ok;            /* step_ok: all of its replies so far were successful */
-    bool step_rejected;            /* a node has replied to this step with an error */
-    unsigned waiting;              /* outstanding replies */
+    struct kw_migration_next step;                   /* the step in progress */
+    bool busy, step_ok;                              /* step_ok: all of its replies so far were successful */
+    bool step_rejected;                              /* a node has replied to this step with an error */
+    unsigned waiting;                                /* outstanding replies */
+    void (*after_replies)(struct kw_migration *mig); /* continues the step if all of them succeed; may be NULL */
     uint64_t step_started_us, phase_started_ms;
     unsigned expire_ms;      /* of its scripts; never shrinks during an operation */
     unsigned long long keys; /* migrated so far in this window */
     struct kw_pace pace;
     struct kw_migration_sending sending;
+    struct kw_migration_parts parts;
     struct kw_atomic_state atomic_state;
     char spare[KW_MIGRATION_SPARE_SIZE];     /* key name of this window's spare */
     struct kw_node_command repairs;          /* owned; the arguments of REPAIR */
@@ -122,6 +144,11 @@ static inline bool kw_migration_is_replaced(const struct kw_migration *mig, cons
 /* Returns the bytes that a node may migrate at once. With compression and two writes, it copies about 25 KB per ms. */
 static inline long long kw_migration_max_bytes(const struct kw_migration *mig) {
     return mig->options.settings->migration.max_block_ms * 25 * 1024;
+}
+
+/* Returns how many keys of a slot are measured. They cannot be paged, so that takes one call. */
+static inline long long kw_migration_max_measured(const struct kw_migration *mig) {
+    return mig->options.settings->migration.max_block_ms * 500;
 }
 
 static inline const struct kw_probe *kw_migration_probe(const struct kw_migration *mig,
@@ -198,7 +225,10 @@ void kw_migration_record_work(struct kw_migration *mig, unsigned keys);
 void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason);
 /* Makes the target take the window. It must have all of the keys. */
 void kw_migration_claim_slots(struct kw_migration *mig);
-/* Sends CLUSTER SETSLOT for each of the slots. */
+/* Returns the number of replicas in the map, or of those that a failover may promote now or soon. */
+long long kw_migration_count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
+                                      bool only_members);
+/* Sends CLUSTER SETSLOT for each of the slots. On Valkey, later commands can overtake these. */
 void kw_migration_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
                             const char *state, const char *id);
 /* Parses a CLUSTER NODES reply. The caller frees the view. Returns NULL if the reply is invalid. */
@@ -218,3 +248,18 @@ void kw_migration_release_failed_batch(struct kw_migration *mig);
 /* BEGIN and ACCEPT (repair.c). */
 void kw_migration_begin_window(struct kw_migration *mig);
 void kw_migration_accept_window(struct kw_migration *mig);
+/* Tells the target who owns the window's slots, if it does not know (repair.c). */
+void kw_migration_assign_unknown_slots(struct kw_migration *mig);
+/* Starts a script call on the source with the arguments of migrate.lua (copy_key_batches.c). */
+struct kw_node_command kw_migration_migrate_script(struct kw_migration *mig, const char *script, bool is_large);
+
+/* ---- copy_in_parts.c */
+
+bool kw_parts_are_supported(const struct kw_migration *mig);
+void kw_parts_stage(struct kw_migration *mig);
+void kw_parts_unstage(struct kw_migration *mig);
+void kw_parts_discard(struct kw_migration *mig);
+/* Runs COPY, LOCK or SEND, which sets `parts.outcome`. */
+void kw_parts_send(struct kw_migration *mig);
+/* Deletes what interrupted copies have left in the window. The target must be importing it. */
+void kw_parts_delete_copies(struct kw_migration *mig);

@@ -46,8 +46,13 @@ static bool on_owners(struct kw_migration *mig, const redisReply *reply) {
     return true;
 }
 
-void kw_migration_begin_window(struct kw_migration *mig) {
+void kw_migration_assign_unknown_slots(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->to, on_owners, "CLUSTER NODES");
+}
+
+void kw_migration_begin_window(struct kw_migration *mig) {
+    mig->parts.has_ack = false;
+    kw_migration_assign_unknown_slots(mig);
     struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_begin);
     kw_migration_send_call(mig, &mig->from, &call, on_begun);
     kw_migration_prepare_sending(mig);
@@ -56,9 +61,7 @@ void kw_migration_begin_window(struct kw_migration *mig) {
 
 /* ---- ACCEPT */
 
-/* Opens the slots and repairs lost keys in one write, so that no client command runs in between. */
-static void import_and_repair(struct kw_migration *mig) {
-    kw_migration_set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
+static void repair(struct kw_migration *mig) {
     if (mig->repairs.count > 0) {
         unsigned transfer_ms =
             mig->repairs.bytes.len > LARGE_REPAIR_BYTES ? kw_migration_block_ms(mig->op.large_bytes) : 0;
@@ -70,6 +73,18 @@ static void import_and_repair(struct kw_migration *mig) {
         kw_migration_send_asking(mig, &call, kw_migration_check_reply);
     }
     kw_migration_release_failed_batch(mig);
+}
+
+/*
+ * Opens the slots and repairs lost keys in one write, so that no client command runs in between. Valkey serves clients
+ * while each SETSLOT waits for its replicas, and a script behind those could miss its deadline every time.
+ */
+static void import_and_repair(struct kw_migration *mig) {
+    kw_migration_set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
+    if (kw_migration_is_valkey(mig, &mig->to))
+        mig->after_replies = repair;
+    else
+        repair(mig);
 }
 
 /* Returns true for a line of CLIENT LIST that describes a connection of MIGRATE, which starts with SELECT. */

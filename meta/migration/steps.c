@@ -49,7 +49,16 @@ static void record_progress(struct kw_migration *mig) {
     struct kw_migration_progress *progress = &mig->progress;
     enum kw_migration_action action = mig->step.action;
     unsigned pause_ms = 0;
-    switch (action) {
+    switch (mig->parts.is_active ? KW_MIGRATION_COPY : action) {
+    case KW_MIGRATION_STAGE:
+        *progress = (struct kw_migration_progress){progress->quiet_ms, .staged = true, .copy = mig->parts.outcome};
+        break;
+    case KW_MIGRATION_COPY:
+        kw_migration_advance_copy(progress, action, mig->parts.outcome);
+        if (mig->stall.first_ms) pause_ms = LOCKED_MS;
+        break;
+    case KW_MIGRATION_UNSTAGE: progress->unstaged = true; break;
+    case KW_MIGRATION_DISCARD: progress->discarded = mig->confirmed; break;
     case KW_MIGRATION_MEASURE:
         if (progress->ready) break;
         kw_migration_record_stall(mig, false, "the target primary does not report cluster_state:ok");
@@ -58,6 +67,9 @@ static void record_progress(struct kw_migration *mig) {
     case KW_MIGRATION_BEGIN:
         kw_migration_advance(progress, action);
         if (mig->has_failed_batch) progress->batch = KW_BATCH_SENT;
+        if (mig->parts.slot >= 0 && !mig->parts.has_failed &&
+            kw_slot_set_has(&mig->op.window, (unsigned)mig->parts.slot))
+            progress->copy = KW_COPY_RUNNING;
         break;
     case KW_MIGRATION_MARK:
         if (mig->confirmed) {
@@ -95,6 +107,13 @@ static void record_progress(struct kw_migration *mig) {
 static void reply_done(struct kw_migration *mig, bool ok) {
     KW_ASSERT(mig->waiting > 0);
     mig->step_ok = mig->step_ok && ok;
+    void (*next)(struct kw_migration *) = mig->waiting == 1 ? mig->after_replies : NULL;
+    if (next) {
+        mig->after_replies = NULL;
+        mig->step_ok =
+            mig->step_ok && kw_migration_can_continue(mig, &mig->from) && kw_migration_can_continue(mig, &mig->to);
+        if (mig->step_ok) next(mig);
+    }
     bool finished = --mig->waiting == 0 && !mig->task.closing;
     if (finished && mig->step_ok) {
         record_progress(mig);
@@ -169,14 +188,19 @@ static void on_command_reply(void *ctx, const redisReply *reply) {
     reply_done(sent.peer->migration, sent.on_reply(sent.peer->migration, reply));
 }
 
+static void send_on(struct kw_control_link *link, struct kw_migration_peer *peer, struct kw_node_command *call,
+                    kw_migration_reply_fn *fn) {
+    struct sent_command *sent = kw_calloc(1, sizeof(*sent));
+    *sent = (struct sent_command){peer, fn};
+    int err = kw_node_command_send(call, link, on_command_reply, sent);
+    if (err) kw_free(sent);
+    expect_reply(peer->migration, err);
+}
+
 void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
                             kw_migration_reply_fn *fn) {
     KW_ASSERT(peer->migration == mig && fn);
-    struct sent_command *sent = kw_calloc(1, sizeof(*sent));
-    *sent = (struct sent_command){peer, fn};
-    int err = kw_node_command_send(call, peer->link, on_command_reply, sent);
-    if (err) kw_free(sent);
-    expect_reply(mig, err);
+    send_on(peer->link, peer, call, fn);
 }
 
 void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_migration_reply_fn *fn,
@@ -195,10 +219,27 @@ void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *pe
 
 /* ---- helpers for all steps */
 
+static void set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
+                      const char *state, const char *id, kw_migration_reply_fn *fn) {
+    bool uses_lanes = peer->lanes[0] && mig->op.step != KW_MIGRATION_ATOMIC;
+    unsigned count = 0;
+    for (unsigned i = 0; uses_lanes && i < KW_MIGRATION_LANES; i++) kw_control_link_cork(peer->lanes[i], true);
+    for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) {
+        struct kw_control_link *lane = peer->lanes[count++ % KW_MIGRATION_LANES];
+        struct kw_node_command call = {0};
+        kw_node_command_text(&call, "CLUSTER");
+        kw_node_command_text(&call, "SETSLOT");
+        kw_node_command_number(&call, slot);
+        kw_node_command_text(&call, state);
+        kw_node_command_text(&call, id);
+        send_on(uses_lanes && kw_control_link_is_up(lane) ? lane : peer->link, peer, &call, fn);
+    }
+    for (unsigned i = 0; uses_lanes && i < KW_MIGRATION_LANES; i++) kw_control_link_cork(peer->lanes[i], false);
+}
+
 void kw_migration_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
                             const char *state, const char *id) {
-    for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
-        kw_migration_command(mig, peer, kw_migration_check_reply, "CLUSTER SETSLOT %u %s %s", slot, state, id);
+    set_slots(mig, peer, slots, state, id, kw_migration_check_reply);
 }
 
 struct kw_topo_view *kw_migration_parse_view(const redisReply *reply) {
@@ -309,11 +350,9 @@ static bool read_locked_slots(struct kw_migration *mig, const redisReply *reply)
     return true;
 }
 
-/* Sent only now, because the script expires and each SETSLOT may have waited for the replicas. */
-static bool on_slots_set(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = reply && kw_migration_can_continue(mig, &mig->from);
-    if (ok) send_mark_script(mig, NULL, read_locked_slots);
-    return ok;
+/* The script follows the last reply, because it expires and each SETSLOT may have waited for the replicas. */
+static void check_marks(struct kw_migration *mig) {
+    send_mark_script(mig, NULL, read_locked_slots);
 }
 
 static bool on_slot_set(struct kw_migration *mig, const redisReply *reply) {
@@ -325,12 +364,9 @@ static bool on_slot_set(struct kw_migration *mig, const redisReply *reply) {
 static bool on_reserved(struct kw_migration *mig, const redisReply *reply) {
     bool ok = read_locked_slots(mig, reply);
     if (ok && mig->confirmed) {
-        const struct kw_slot_set *window = &mig->op.window;
         kw_control_link_cork(mig->from.link, true);
-        for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT;
-             slot = kw_slot_set_next(window, slot + 1))
-            kw_migration_command(mig, &mig->from, on_slot_set, "CLUSTER SETSLOT %u MIGRATING %s", slot, mig->to.id);
-        kw_migration_command(mig, &mig->from, on_slots_set, "PING");
+        set_slots(mig, &mig->from, &mig->op.window, "MIGRATING", mig->to.id, on_slot_set);
+        mig->after_replies = check_marks;
         kw_control_link_cork(mig->from.link, false);
     }
     return ok;
@@ -358,9 +394,8 @@ static bool is_replica_of(const struct kw_map *map, unsigned node, const struct 
     return !map->nodes[node].primary && primary >= 0 && strcmp(map->nodes[primary].id, peer->id) == 0;
 }
 
-/* Returns the number of replicas in the map, or of those that a failover may promote now or soon. */
-static long long count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
-                                bool only_members) {
+long long kw_migration_count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
+                                      bool only_members) {
     const struct kw_map *map = kw_migration_map(mig);
     long long count = 0;
     for (unsigned i = 0; i < map->node_count; i++)
@@ -415,14 +450,15 @@ static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_peer *peer = mig->replying;
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER && !mig->task.closing;
     if (ok) {
-        if (peer == &mig->to) mig->sending.keeps_values = peer->replicas > 0 || count_replicas(mig, peer, true) > 0;
+        if (peer == &mig->to)
+            mig->sending.keeps_values = peer->replicas > 0 || kw_migration_count_replicas(mig, peer, true) > 0;
         if (reply->integer >= wanted_replicas(mig, peer))
             peer->lagging_ms = 0;
         else if (!peer->lagging_ms)
             peer->lagging_ms = kw_clock_ms();
-        if (reply->integer < count_replicas(mig, peer, true) || awaits_laggard(mig, peer))
+        if (reply->integer < kw_migration_count_replicas(mig, peer, true) || awaits_laggard(mig, peer))
             mig->confirmed = false;
-        else if (reply->integer < peer->replicas || reply->integer < count_replicas(mig, peer, false))
+        else if (reply->integer < peer->replicas || reply->integer < kw_migration_count_replicas(mig, peer, false))
             query_members(mig, peer);
     }
     return ok;
@@ -442,15 +478,16 @@ static bool on_touched(struct kw_migration *mig, const redisReply *reply) {
 
 /* Since Redis 7.2, WAIT covers only the writes of its own connection, so a write precedes it. */
 static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
-    if (peer == &mig->from && count_replicas(mig, peer, true) == 0) return;
+    if (peer == &mig->from && kw_migration_count_replicas(mig, peer, true) == 0) return;
     if (peer == &mig->to) kw_atomic_keep_imports(mig);
+    if (peer == &mig->to && mig->progress.empty && mig->progress.batch == KW_BATCH_NONE) kw_parts_delete_copies(mig);
     struct kw_node_command call = kw_migration_spare_script(mig, peer, kw_lua_migration_touch);
     kw_node_command_text(&call, peer == &mig->to ? "target" : "source");
     if (peer == &mig->to)
         kw_migration_send_asking(mig, &call, on_touched);
     else
         kw_migration_send_call(mig, peer, &call, on_touched);
-    long long members = count_replicas(mig, peer, true), wanted = wanted_replicas(mig, peer);
+    long long members = kw_migration_count_replicas(mig, peer, true), wanted = wanted_replicas(mig, peer);
     if (wanted < members || (peer->lagging_ms && !awaits_laggard(mig, peer))) wanted = members;
     kw_migration_command(mig, peer, on_waited, "WAIT %lld %d", wanted, WAIT_MS);
 }
@@ -515,9 +552,11 @@ static bool on_epoch(struct kw_migration *mig, const redisReply *reply) {
 static void on_replica_view(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     struct kw_topo_view *view = kw_migration_parse_view(reply);
-    const char *owner = view ? kw_topo_view_owner(view, kw_slot_set_last(&mig->op.window)) : NULL;
     bool late = kw_clock_ms() - mig->phase_started_ms >= SETTLE_TIMEOUT_MS;
-    if (view && !late && (!owner || strcmp(owner, mig->to.id) != 0)) mig->confirmed = false;
+    for (unsigned slot = 0; view && !late && (slot = kw_slot_set_next(&mig->op.window, slot)) < KW_SLOT_COUNT; slot++) {
+        const char *owner = kw_topo_view_owner(view, slot);
+        if (!owner || strcmp(owner, mig->to.id) != 0) mig->confirmed = false;
+    }
     kw_topo_view_free(view);
     reply_done(mig, true);
 }
@@ -546,7 +585,14 @@ void kw_migration_run_step(struct kw_migration *mig) {
     mig->task.refs++;
     kw_control_link_cork(mig->from.link, true);
     kw_control_link_cork(mig->to.link, true);
-    switch (mig->step.action) {
+    enum kw_migration_action action = mig->step.action;
+    mig->parts.is_active = mig->progress.copy != KW_COPY_NONE &&
+                           (action == KW_MIGRATION_COPY || action == KW_MIGRATION_LOCK || action == KW_MIGRATION_SEND);
+    switch (mig->parts.is_active ? KW_MIGRATION_COPY : action) {
+    case KW_MIGRATION_STAGE: kw_parts_stage(mig); break;
+    case KW_MIGRATION_COPY: kw_parts_send(mig); break;
+    case KW_MIGRATION_UNSTAGE: kw_parts_unstage(mig); break;
+    case KW_MIGRATION_DISCARD: kw_parts_discard(mig); break;
     case KW_MIGRATION_MEASURE: kw_migration_measure(mig); break;
     case KW_MIGRATION_BEGIN: kw_migration_begin_window(mig); break;
     case KW_MIGRATION_ACCEPT: kw_migration_accept_window(mig); break;

@@ -12,13 +12,12 @@
 
 enum {
     SLOTS_MAX = 256,
-    SLOTS_VALKEY = 64, /* Valkey waits for its replicas on each SETSLOT */
+    SLOTS_VALKEY = 128, /* Valkey waits for its replicas on each SETSLOT */
     KEYS_MAX = 5000,
     DATABASE_KEYS_MAX = 50000,
     AUTOMATIC_KEYS_MAX = 10000, /* beyond this, migrating costs more than co-location saves */
     CHUNK_SLOTS = 128,
     CHUNK_KEYS = 800,
-    KEYS_SIZED_PER_MS = 500, /* a slot's keys cannot be paged, so all are sized in one call */
 };
 
 /* Each atomic window costs a fork, so it is large. Its size only bounds the work that a failure wastes. */
@@ -90,6 +89,13 @@ static bool on_counted(struct kw_migration *mig, const redisReply *reply) {
     return ok;
 }
 
+/* A copy cannot be abandoned once its slot is open. */
+static bool has_room(const struct kw_migration *mig, long long bytes) {
+    const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
+    return !target || !kw_migration_is_full(&(struct kw_node_info){.maxmemory = target->info.maxmemory,
+                                                                   .used_memory = target->info.used_memory + bytes});
+}
+
 /*
  * Adds a slot to the window, or skips it if a key would block the nodes for too long. Also skips large numbered
  * databases, whose scripts must wait during a migration. `row` is from measure.lua.
@@ -97,15 +103,24 @@ static bool on_counted(struct kw_migration *mig, const redisReply *reply) {
 static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *const *row) {
     long long keys = row[1]->integer, bytes = row[2]->integer;
     unsigned database = kw_namespace_database_of(row[4]->str, row[4]->len);
-    bool all_sized = keys <= mig->options.settings->migration.max_block_ms * KEYS_SIZED_PER_MS;
-    if (all_sized && bytes <= KW_MIGRATION_KEY_BYTES) kw_slot_set_add(&mig->sending.small, slot);
+    bool all_sized = keys <= kw_migration_max_measured(mig);
+    bool needs_parts = row[5]->integer > 0;
+    if (all_sized && !needs_parts && bytes <= KW_MIGRATION_KEY_BYTES) kw_slot_set_add(&mig->sending.small, slot);
     bool large_database = database && keys > DATABASE_KEYS_MAX;
-    if (kw_slot_set_has(&mig->automatic, slot) && (database || keys > AUTOMATIC_KEYS_MAX)) {
+    if (kw_slot_set_has(&mig->automatic, slot) && (database || needs_parts || keys > AUTOMATIC_KEYS_MAX)) {
         kw_slot_set_add(&mig->skipped, slot);
         snprintf(mig->why, sizeof(mig->why), "slot %u holds too much data to be migrated automatically", slot);
         return;
     }
+    if (needs_parts && !has_room(mig, row[5]->integer)) {
+        kw_slot_set_add(&mig->skipped, slot);
+        snprintf(mig->why, sizeof(mig->why), "%s", KW_MIGRATION_NO_ROOM);
+        return;
+    }
     if (mig->op.large || (bytes <= kw_migration_max_bytes(mig) && !large_database)) {
+        if (needs_parts) mig->window_keys = KEYS_MAX; /* which ends the window, because this slot needs its own */
+        if (needs_parts && kw_slot_set_count(&mig->next_window) > 0) return;
+        if (needs_parts) mig->parts.slot = (int)slot;
         kw_slot_set_add(&mig->next_window, slot);
         return;
     }
@@ -117,13 +132,14 @@ static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *c
                  slot, database, keys);
     else
         snprintf(mig->why, sizeof(mig->why),
-                 "slot %u was skipped because its key '%.100s' (%lld KB) would block a node for too long", slot,
-                 row[3]->str, bytes / 1024);
+                 "slot %u was skipped because its key '%.100s' (%lld KB) cannot be copied in parts, and would block a "
+                 "node for too long",
+                 slot, row[3]->str, bytes / 1024);
 }
 
 static bool on_measured(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY;
-    for (size_t i = 0; ok && i + 4 < reply->elements; i += 5) {
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY && !mig->task.closing;
+    for (size_t i = 0; ok && i + 5 < reply->elements; i += 6) {
         redisReply *const *row = reply->element + i;
         mig->measure_cursor = (unsigned)row[0]->integer % KW_SLOT_COUNT + 1;
         mig->window_keys += (unsigned)row[1]->integer;
@@ -144,6 +160,7 @@ static bool on_state(struct kw_migration *mig, const redisReply *reply) {
 static void begin(struct kw_migration *mig) {
     mig->next_window = mig->skipped = mig->sending.small = (struct kw_slot_set){0};
     mig->measure_cursor = mig->window_keys = 0;
+    mig->parts.slot = -1;
     kw_atomic_check(mig);
     kw_migration_command(mig, &mig->to, on_state, "CLUSTER INFO");
 }
@@ -158,7 +175,9 @@ static void add_slots(struct kw_migration *mig) {
         kw_migration_script(mig, &mig->from, mig->fallback ? kw_lua_migration_measure : kw_lua_migration_count, 0);
     if (mig->fallback) {
         kw_node_command_number(&call, CHUNK_KEYS);
-        kw_node_command_number(&call, mig->options.settings->migration.max_block_ms * KEYS_SIZED_PER_MS);
+        kw_node_command_number(&call, kw_migration_max_measured(mig));
+        kw_node_command_number(&call, kw_migration_max_bytes(mig));
+        kw_node_command_number(&call, kw_parts_are_supported(mig));
     }
     for (unsigned slot = mig->measure_cursor;
          requested < chunk && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {

@@ -16,6 +16,7 @@
 #include "module/blocked_client_order.h"
 #include "module/families.h"
 #include "module/filter/request.h"
+#include "module/followed_keys.h"
 #include "module/lease/aof_record.h"
 #include "module/lease/divergence.h"
 #include "module/lease/lease.h"
@@ -436,7 +437,9 @@ __attribute__((noinline)) static void inspect(request r) {
 
 void kw_filter(rm_command *command) {
     request r = {command, .slot = KW_NO_SLOT, .tag_slot = KW_NO_SLOT};
-    if (run_first_stages(&r) != PASS) return;
     /* With this copy, a plain command does not pay for initializing the other fields. */
-    inspect((request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked, .is_large = r.is_large});
+    if (run_first_stages(&r) == PASS)
+        inspect(
+            (request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked, .is_large = r.is_large});
+    if (kw_followed_count) kw_follow_note_command(command);
 }

@@ -8,6 +8,7 @@
 #include "base/module_version.h"
 #include "module/filter/filter.h"
 #include "module/filter/request.h"
+#include "module/followed_keys.h"
 #include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
 #include "module/server/arguments.h"
@@ -25,6 +26,14 @@ static void reserve(request *r, int slot) {
     r->effects.reserved_slot = slot;
 }
 
+/* The lock of a key that is copied in parts stops only writers, until the source deletes the key. */
+static bool reads_copied_key(const request *r, int slot, rm_string *key) {
+    if (!kw_follow_has_key(kw_text_of(key)) || kw_locks_transaction_hash(slot).length || r->kind != ORDINARY)
+        return false;
+    const kw_command_info *info = kw_catalog_find_at(r->command, 0);
+    return info && !info->may_replicate && !info->is_from_module;
+}
+
 static bool keys_conflict(request *r) {
     int count = 0;
     int *positions = kw_catalog_keys(r->argv, r->argc, &count);
@@ -35,7 +44,7 @@ static bool keys_conflict(request *r) {
         int slot = kw_text_slot(kw_text_of(key));
         if (r->multi && r->multi->slot == KW_NO_SLOT) r->multi->slot = slot;
         if (kw_fenced) r->slot = slot;
-        if (kw_fenced || !kw_locks_in_slot(slot)) continue;
+        if (kw_fenced || !kw_locks_in_slot(slot) || reads_copied_key(r, slot, key)) continue;
         if (r->kind == WHOLE_SLOT || kw_server_is_in_script() || kw_locks_cover_key(slot, key)) r->slot = slot;
     }
     rm.Free(positions);

@@ -89,6 +89,7 @@ enum {
 };
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
 enum { RM_ON_LIST = 1 << 4, RM_ON_ZSET = 1 << 7, RM_ON_LOADED = 1 << 12, RM_ON_NEW = 1 << 14 };
+enum { RM_ON_CHANGE = 0x27fc }; /* every type of value, and generic events, expirations and evictions */
 enum { RM_NODE_REPLICA = 1 << 2 };
 enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_SHUTDOWN = 5 };
 enum { RM_EVENT_CRON = 8, RM_EVENT_MODULE = 9, RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };

@@ -35,6 +35,17 @@ bool kw_client_list_may_have_multi(void) {
     return may_have_client(rm.Call(kw_context, "CLIENT", "c", "LIST"), "x", NULL);
 }
 
+bool kw_client_list_multis(kw_buffer *ids) {
+    kw_text clients = kw_call_copy(ids->arena, rm.Call(kw_context, "CLIENT", "ccc", "LIST", "TYPE", "normal"));
+    for (const char *id = clients.bytes; (id = strstr(id, "\nid="));) {
+        id += strlen("\nid=");
+        const char *flags = strstr(id, " flags=");
+        if (flags && memchr(flags + 1, 'x', strcspn(flags + 1, " ")))
+            kw_buffer_push(ids, (kw_text){id, strcspn(id, " ")});
+    }
+    return clients.bytes[0] == '$';
+}
+
 /* A command waits inside MULTI, or blocks its client: during a pause, or while Valkey replicates a SETSLOT. */
 bool kw_client_list_may_delay_cluster_command(void) {
     return may_have_client(rm.Call(kw_context, "CLIENT", "c", "LIST"), "x", "cluster");

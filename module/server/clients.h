@@ -1,10 +1,13 @@
 /* What the server's clients are doing, as far as the module API does not tell. */
 #pragma once
 
+#include "module/lib/arena.h"
 #include "module/server/api.h"
 
 /* Returns false if no client is inside MULTI. The cost grows with the number of clients. */
 bool kw_client_list_may_have_multi(void);
+/* Appends the IDs of those clients to a list. Returns false if they are unknown. Has the same cost. */
+bool kw_client_list_multis(kw_buffer *ids);
 /* Returns false if every CLUSTER command that has passed the filter has run or failed. Has the same cost. */
 bool kw_client_list_may_delay_cluster_command(void);
 /* Returns true if the command in the filter comes from the other node of an atomic slot migration. */

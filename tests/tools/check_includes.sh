@@ -18,7 +18,7 @@ module/lib
 module/server
 module/lease
 module/txn
-module/families module/migration_guards module/subscriber_counts module/blocked_client_order module/startup_settings_check module/used_databases
+module/families module/followed_keys module/migration_guards module/subscriber_counts module/blocked_client_order module/startup_settings_check module/used_databases
 module/script_key_names
 module/filter
 module

@@ -1,14 +1,18 @@
 -- On the source: chooses the keys of the next batch, locks them, and lists them in the backup.
 --
 -- Returns the slot to continue with, the bytes chosen, the size of a key that exceeds `allowed_bytes` or 0, the size of
--- the largest key, the slots of the batch, and for each of those the number of its keys followed by their names.
+-- the largest key, the slots of the batch, and for each of those the number of its keys followed by their names. The
+-- last value is 1 if the slot to continue with has a key to copy in parts.
 --#include prologue
+--#include key_size
 
 local backup, has_module = ARGV[2], ARGV[3] == '1'
-local max_keys, max_bytes, allowed_bytes, size_samples = tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6]), ARGV[7]
-local FIRST_SLOT = 8 -- each slot is followed by its hash tag, and by 1 if all of its keys are known to be small
+local max_keys, max_bytes, allowed_bytes = tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6])
+local large_bytes, has_parts = tonumber(ARGV[7]), ARGV[8] == '1'
+local FIRST_SLOT = 9 -- each slot is followed by its hash tag, and by 1 if all of its keys are known to be small
 
 local key_count, bytes, too_large, largest, slots, batch = 0, 0, 0, 0, {}, {}
+local size_of, needs_parts = key_measurer(has_parts and large_bytes or allowed_bytes, math.huge), false
 
 local function select_keys(candidates, lock_hash, are_small, limit)
   local keys = {}
@@ -17,8 +21,11 @@ local function select_keys(candidates, lock_hash, are_small, limit)
       break
     end
     if key ~= backup and key ~= lock_hash then
-      local size = not are_small and tonumber(redis.pcall('MEMORY', 'USAGE', key, 'SAMPLES', size_samples)) or 0
-      if size > allowed_bytes then
+      local size = not are_small and size_of(key) or 0
+      if has_parts and size > large_bytes and divisible_type(key) then
+        needs_parts = true
+        break
+      elseif size > allowed_bytes then
         too_large = size
         break
       end
@@ -79,7 +86,7 @@ while ARGV[index] do
   elseif count > 0 then
     add_slot(slot, 'keyway:{' .. ARGV[index + 1] .. '}batch', are_small, fits and count or max_keys)
   end
-  if too_large > 0 or bytes >= max_bytes or not fits then
+  if needs_parts or too_large > 0 or bytes >= max_bytes or not fits then
     break
   end
   index = index + 3
@@ -87,4 +94,4 @@ while ARGV[index] do
     break
   end
 end
-return { tonumber(ARGV[index] or ARGV[index - 3] + 1), bytes, too_large, largest, slots, batch }
+return { tonumber(ARGV[index] or ARGV[index - 3] + 1), bytes, too_large, largest, slots, batch, needs_parts and 1 or 0 }

@@ -1,22 +1,27 @@
--- On the source: measures slots until their keys exceed a total. Always measures the first one.
--- ARGV: deadline, that total, how many keys to inspect per slot, then the slots.
--- Returns five values per slot: its number, its key count, the size and name of its largest key, and the name of a key of
--- a numbered database or "".
+-- On the source: measures slots until their keys exceed a total, or one has a key to copy in parts. Always measures the
+-- first one. ARGV: deadline, that total, how many keys to inspect per slot, the size of a large key, 1 if such a key can
+-- be copied in parts, then the slots.
+--
+-- Returns six values per slot: its number, its key count, the size and name of the largest key that moves whole, the name
+-- of a key of a numbered database or "", and the bytes to copy in parts.
 --#include prologue
+--#include key_size
 
-local max_total, max_inspected = tonumber(ARGV[2]), tonumber(ARGV[3])
-local call, reply, total = redis.call, {}, 0
-for i = 4, #ARGV do
+local max_total, max_inspected, large_bytes, has_parts = tonumber(ARGV[2]), ARGV[3], tonumber(ARGV[4]), ARGV[5] == '1'
+local size_of, reply, total = key_measurer(large_bytes, 16 * large_bytes), {}, 0
+for i = 6, #ARGV do
   local count = redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[i])
-  if #reply > 0 and total + count > max_total then
+  if #reply > 0 and (total + count > max_total or reply[#reply] > 0) then
     break
   end
-  local largest_size, largest_key, database_key = 0, '', ''
+  local largest_size, largest_key, database_key, divisible = 0, '', '', 0
   local keys = count > 0 and redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[i], max_inspected) or {}
   for n = 1, #keys do
     local key = keys[n]
-    local size = call('MEMORY', 'USAGE', key) or 0
-    if size > largest_size then
+    local size = size_of(key)
+    if has_parts and size > large_bytes and divisible_type(key) then
+      divisible = divisible + size
+    elseif size > largest_size then
       largest_size, largest_key = size, key
     end
   end
@@ -27,7 +32,7 @@ for i = 4, #ARGV do
     end
   end
   total = total + count
-  for _, value in ipairs({ tonumber(ARGV[i]), count, largest_size, largest_key, database_key }) do
+  for _, value in ipairs({ tonumber(ARGV[i]), count, largest_size, largest_key, database_key, divisible }) do
     reply[#reply + 1] = value
   end
 end

@@ -4,7 +4,8 @@
 --
 --   keyway:{TAG}batch    A hash in each slot of the batch. The module rejects commands on the keys that are its fields.
 --   keyway:fence:{TAG}   The backup, a hash in the window's first slot. A key's field is "?" while the source has the
---                        key, and then "EXPIRETIME DUMP". The field with the backup's own name is "locked" or "".
+--                        key, and then "EXPIRETIME DUMP", or "EXPIRETIME COPY" for a key that was copied in parts. The
+--                        field with the backup's own name is "locked" or "".
 --
 -- A node above maxmemory lets a script write once it has run a deleting command, even if that deleted nothing. Scripts
 -- therefore first delete the field "keyway:{}", which never exists.
@@ -25,7 +26,7 @@ local redis = { call = after_ping(native.call), error_reply = native.error_reply
 local try = after_ping(native.pcall)
 function redis.pcall(...)
   local reply = try(...)
-  if type(reply) == 'table' and reply.err and reply.err:find('^LOCKED') then
+  if type(reply) == 'table' and reply.err and (reply.err:find('^LOCKED') or reply.err:find('^LOADING')) then
     error(reply)
   end
   return reply

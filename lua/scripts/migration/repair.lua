@@ -1,16 +1,32 @@
--- On the target: applies the source's backup of an interrupted batch, whose keys no client has used here yet.
+-- On the target: applies the source's backup of a batch, whose keys no client has used here yet.
 -- ARGV: deadline, then the name and the backup value of each key.
 --#include ../events
 
 return with_marker('mute', function()
   --#include prologue
 
+  -- In an importing slot, RENAME requires both keys. A key that is due expires later, so that it has its event.
+  local function install(copy, key, expires_at)
+    if redis.call('EXISTS', copy) == 1 then
+      redis.call('UNLINK', key)
+      redis.call('SET', key, '')
+      redis.call('RENAME', copy, key)
+      if expires_at ~= '-1' then
+        redis.call('PEXPIREAT', key, string.format('%.0f', math.max(expires_at, now[1] * 1000 + now[2] / 1000 + 2)))
+      end
+    elseif redis.call('EXISTS', key) == 0 then
+      native.log(native.LOG_WARNING, '<keyway> A large key was evicted, flushed or expired at the end of its migration.')
+    end
+  end
+
   for i = 2, #ARGV, 2 do
     local key, value = ARGV[i], ARGV[i + 1]
+    local expires_at, copy = value:match('^%-?%d+'), value:match('^%S+ (keyway:{.*)')
     if value == '?' then
       redis.call('UNLINK', key)
+    elseif copy then
+      install(copy, key, expires_at)
     elseif redis.call('EXISTS', key) == 0 then
-      local expires_at = value:match('^%-?%d+')
       redis.call('RESTORE', key, expires_at == '-1' and 0 or expires_at, value:sub(#expires_at + 2), 'ABSTTL')
     end
   end

@@ -6,19 +6,12 @@
 
 return with_marker('mute', function(is_muted)
   --#include prologue
+  --#include migrate
 
-  local backup, host, port = ARGV[2], ARGV[3], ARGV[4]
-  local login = ARGV[5] -- the AUTH arguments of MIGRATE, each after a newline
-  local timeout_ms, keeps_values, lists_names = ARGV[6], ARGV[7] == '1', ARGV[8] == '1'
-  local ticket = ARGV[9] -- see module/migration_guards.c
+  local backup, keeps_values, lists_names, ticket = ARGV[2], ARGV[7] == '1', ARGV[8] == '1', ARGV[9]
   local FIRST_COUNT = 10 -- for each slot, the number of its keys and then their names
 
   local key_count, expiries, names = 0, {}, {}
-  local auth = {}
-  for arg in string.gmatch(login, '\n([^\n]+)') do
-    auth[#auth + 1] = arg
-  end
-
   local has_backup = redis.pcall('EXISTS', backup) == 1
 
   -- Redis 7.0 skips a key that expires during MIGRATE, and UNLINK would then delete it without an "expired" event.
@@ -72,15 +65,6 @@ return with_marker('mute', function(is_muted)
     end
   end
 
-  local function migrate(keys)
-    local command = { 'MIGRATE', host, port, '', ticket, timeout_ms, 'COPY', 'REPLACE', unpack(auth) }
-    command[#command + 1] = 'KEYS'
-    for i = 1, #keys do
-      command[#command + 1] = keys[i]
-    end
-    return redis.pcall(unpack(command))
-  end
-
   -- Returns the error if MIGRATE has failed.
   local function send_keys(candidates)
     local keys, live_keys, live_expiries = select_keys(candidates)
@@ -90,7 +74,7 @@ return with_marker('mute', function(is_muted)
     if has_expiries or lists_names then
       add_to_reply(live_keys, live_expiries)
     end
-    local reply = migrate(keys)
+    local reply = migrate(keys, ticket, 0)
     if reply.err then
       return reply
     end

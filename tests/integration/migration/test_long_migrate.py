@@ -1,4 +1,4 @@
-"""MIGRATE blocks both primaries while it moves a very large key. That is not a failure."""
+"""If the source lacks the module, MIGRATE blocks both primaries while it moves a very large key. That is not a failure."""
 
 import time
 
@@ -19,6 +19,9 @@ class LongMigrate(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(3, 1, 60000)
         cls.addClassCleanup(cls.cluster.stop)
+        for node in cls.cluster.nodes[::3]:
+            node.restart(module=False)
+        cls.cluster.wait_ok()
         cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, **FROZEN_IS_LOST, "down-after": 60000})
         cls.addClassCleanup(cls.meta.close)
         cls.leader = cls.meta.leader()
@@ -28,6 +31,14 @@ class LongMigrate(harness.ProxyTest):
 
     def record(self):
         return self.leader.keyway("GET", "operations", "move").decode()
+
+    def test_a_large_key_requires_the_option(self):
+        key, (source, target) = self.cluster.key(0, n=2), self.cluster.nodes[:2]
+        source("SET", key, "x" * (1 << 20))
+        self.addCleanup(source, "DEL", key)
+        self.leader.keyway("RESHARD", "SLOTS", harness.slot_of(key), "FROM", source.id, "TO", target.id)
+        wait_until(lambda: self.record().startswith("move ended"), 30, "the migration to stop")
+        self.assertRegex(self.record(), "moved=0 .* cannot be copied in parts")
 
     @pytest.mark.timing
     def test_no_failover(self):

@@ -418,19 +418,13 @@ class Migration(harness.ProxyTest):
     def owner(self, slot):
         return next(place[1] for first, last, place, *_ in self.meta.leader().keyway("SLOTS") if first <= slot <= last)
 
-    def test_large_key_requires_large_option(self):
-        if harness.has_atomic_migration():
-            self.skipTest("these nodes move slots of any size")
+    def test_large_key_moves_with_its_neighbors(self):
         source, target = self.primaries()[:2]
         slot = self.last_slot(source)
         tag = next("t%d" % i for i in range(10**6) if harness.slot_of("t%d" % i) == slot)
         with self.proxy.client() as c:
             c.ok("SET", "{%s}" % tag, "x" * (1 << 20))
-            command = ("reshard", "--slots", "2", "--from", source["id"], "--to", target["id"])
-            code, _, err = self.cli(*command)
-            self.assertEqual(code, 1)
-            self.assertIn("{%s}" % tag, err)
-            code, out, err = self.cli(*command, "--large")
+            code, out, err = self.cli("reshard", "--slots", "2", "--from", source["id"], "--to", target["id"])
             self.assertEqual((code, err), (0, ""), out)
             self.assertEqual(len(c.ok("GET", "{%s}" % tag)), 1 << 20)
             c.ok("DEL", "{%s}" % tag)

@@ -436,10 +436,38 @@ static void test_hold_opens_no_window_but_finishes_an_open_one(void **state KW_U
     kw_migration_op_deinit(&op);
 }
 
+static enum kw_migration_action next_action(const struct kw_migration_input *seen) {
+    struct kw_migration_next next;
+    kw_migration_plan(&next, seen);
+    return next.action;
+}
+
+static void test_large_keys_leave_only_after_the_replicas_have_the_last_part(void **state KW_UNUSED) {
+    struct kw_migration_op op = {.step = KW_MIGRATION_OPEN};
+    struct kw_migration_input seen = {.op = &op, .nodes_known = true, .source_up = true, .target_up = true};
+    seen.progress = (struct kw_migration_progress){.begun = true, .marked = true, .opened = true};
+    kw_slot_set_add(&kw_migration_op_add(&op, ID_A, ID_B)->slots, 0);
+    kw_migration_advance_copy(&seen.progress, KW_MIGRATION_LOCK, KW_COPY_RUNNING);
+    /* SEND has found another change in the second round. */
+    for (int round = 0; round < 2; round++) {
+        assert_int_equal(next_action(&seen), round ? KW_MIGRATION_SEND : KW_MIGRATION_COPY);
+        kw_migration_advance_copy(&seen.progress, next_action(&seen), KW_COPY_READY);
+        assert_int_equal(next_action(&seen), KW_MIGRATION_CONFIRM);
+        assert_true(kw_migration_confirms_target(&seen.progress));
+        kw_migration_advance(&seen.progress, KW_MIGRATION_CONFIRM);
+    }
+    kw_migration_advance_copy(&seen.progress, KW_MIGRATION_SEND, KW_COPY_NONE);
+    assert_int_equal(next_action(&seen), KW_MIGRATION_CONFIRM);
+    kw_migration_advance(&seen.progress, KW_MIGRATION_CONFIRM);
+    assert_int_equal(next_action(&seen), KW_MIGRATION_FORGET);
+    kw_migration_op_deinit(&op);
+}
+
 int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_invariants_hold_under_random_faults),
         cmocka_unit_test(test_cancel_finishes_open_window),
+        cmocka_unit_test(test_large_keys_leave_only_after_the_replicas_have_the_last_part),
         cmocka_unit_test(test_hold_opens_no_window_but_finishes_an_open_one),
     };
     if (argc > 1) {

@@ -1,0 +1,179 @@
+/*
+ * STAGE, COPY, UNSTAGE and DISCARD, and LOCK and SEND for large keys. The source sends each part directly to the
+ * target, and the leader passes only the acknowledgments. docs/decisions/0029-copy-in-parts.md describes the protocol,
+ * and lua/scripts/migration/parts/ has the nodes' side.
+ */
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/log.h"
+#include "cluster/redis_reply.h"
+#include "meta/migration/internal.h"
+
+enum { STATUS, PART_ID, COST, CHANGE_COST, REPLY_FIELDS }; /* of send.lua */
+enum { REPLICA_WAIT_MS = 100 };
+
+bool kw_parts_are_supported(const struct kw_migration *mig) {
+    return kw_migration_probe(mig, &mig->from)->info.has_module && !mig->parts.has_failed;
+}
+
+static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
+    if (!reply || mig->task.closing) return false;
+    mig->confirmed = kw_redis_int(reply, 0) >= kw_migration_count_replicas(mig, &mig->to, true);
+    return true;
+}
+
+/* Keeps the copy from running ahead of the target's replicas, which durable writes and the lease depend on. */
+static void wait_for_replicas(struct kw_migration *mig) {
+    kw_migration_command(mig, &mig->to, on_waited, "WAIT %lld %d", kw_migration_count_replicas(mig, &mig->to, true),
+                         REPLICA_WAIT_MS);
+}
+
+/* ---- before the window opens */
+
+/*
+ * A node writes to another node's slot only while it imports that slot. It imports from itself here, so that proxies do
+ * not take the slot for an open one.
+ *
+ * Valkey claims an importing slot, which makes the source delete its keys, once the node in the mark is a primary that
+ * does not claim it. That can be a source without a lease, or the former primary of a replica that has inherited the
+ * mark. Valkey therefore gets large keys only after the slot has opened, like those that were not measured.
+ */
+void kw_parts_stage(struct kw_migration *mig) {
+    mig->parts.has_ack = false;
+    mig->parts.outcome = kw_migration_is_valkey(mig, &mig->to) ? KW_COPY_NONE : KW_COPY_RUNNING;
+    if (mig->parts.outcome == KW_COPY_NONE) return;
+    kw_migration_assign_unknown_slots(mig);
+    kw_migration_command(mig, &mig->to, kw_migration_check_reply, "CLUSTER SETSLOT %d IMPORTING %s", mig->parts.slot,
+                         mig->to.id);
+}
+
+/* No client may reach the target before ACCEPT. */
+void kw_parts_unstage(struct kw_migration *mig) {
+    kw_migration_command(mig, &mig->to, kw_migration_check_reply, "CLUSTER SETSLOT %d STABLE", mig->parts.slot);
+}
+
+void kw_parts_delete_copies(struct kw_migration *mig) {
+    const struct kw_slot_set *window = &mig->op.window;
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts_discard, 0);
+    for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1))
+        kw_node_command_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+    kw_migration_send_asking(mig, &call, kw_migration_check_reply);
+}
+
+/* The source may be down. It stops following by itself. */
+void kw_parts_discard(struct kw_migration *mig) {
+    mig->parts.lacks_memory |= kw_migration_is_full(&kw_migration_probe(mig, &mig->to)->info);
+    kw_parts_stage(mig);
+    if (mig->parts.outcome == KW_COPY_NONE) return;
+    kw_parts_delete_copies(mig);
+    wait_for_replicas(mig);
+    kw_parts_unstage(mig);
+    (void)kw_control_link_command(mig->from.link, NULL, NULL, 2, (const char *[]){"KW.FOLLOW", "START"}, NULL);
+}
+
+/* ---- one part */
+
+/* A part can be repeated, so a busy node need not restart the window. */
+static bool is_late(const redisReply *reply) {
+    return kw_redis_is_error(reply, "ERR too late") || kw_redis_is_error(reply, "IOERR");
+}
+
+/*
+ * The nodes take turns, so the slower one determines the size of a part and the pause after it. The time for changes
+ * does not count, because a longer pause would only collect more of them.
+ */
+static void record_work(struct kw_migration *mig) {
+    const struct kw_migration_parts *parts = &mig->parts;
+    uint64_t now_us = kw_clock_us(), target_us = now_us - mig->step_started_us - parts->source_us;
+    uint64_t took_us = target_us > parts->source_us ? target_us : parts->source_us;
+    mig->step_started_us = now_us - took_us * (parts->cost + 1ULL) / (1ULL + parts->cost + parts->change_cost);
+    kw_migration_record_work(mig, parts->cost / KW_MIGRATION_KEY_BYTES);
+}
+
+static bool on_applied(struct kw_migration *mig, const redisReply *reply) {
+    struct kw_migration_parts *parts = &mig->parts;
+    if (!kw_migration_check_reply(mig, reply) || reply->type != REDIS_REPLY_STRING) return is_late(reply);
+    record_work(mig);
+    kw_str_clear(&parts->ack);
+    kw_str_append(&parts->ack, reply->str, reply->len);
+    parts->has_ack = true;
+    if (!parts->sent_id[0] || strcmp(reply->str, parts->sent_id) != 0) return true;
+    mig->stall = (struct kw_migration_stall){0};
+    if (parts->is_ready) parts->outcome = KW_COPY_READY;
+    return true;
+}
+
+static void apply(struct kw_migration *mig) {
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts_apply, 0);
+    kw_node_command_arg(&call, kw_slot_tag((unsigned)mig->parts.slot), KW_SLOT_TAG_LEN);
+    mig->parts.source_us = kw_clock_us() - mig->step_started_us;
+    kw_control_link_cork(mig->to.link, true);
+    kw_migration_send_asking(mig, &call, on_applied);
+    wait_for_replicas(mig);
+    kw_control_link_cork(mig->to.link, false);
+}
+
+/* The source has deleted the keys. If this is interrupted, ACCEPT does the same from the source's backup. */
+static void install(struct kw_migration *mig, const redisReply *reply) {
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_repair, 0);
+    for (size_t i = REPLY_FIELDS; i < reply->elements; i++)
+        kw_node_command_arg(&call, reply->element[i]->str, reply->element[i]->len);
+    mig->keys += (reply->elements - REPLY_FIELDS) / 2;
+    kw_migration_send_asking(mig, &call, kw_migration_check_reply);
+}
+
+static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
+    struct kw_migration_parts *parts = &mig->parts;
+    if (!kw_migration_can_continue(mig, &mig->to) || parts->slot < 0) return false;
+    if (!kw_migration_check_reply(mig, reply) || kw_redis_len(reply) < REPLY_FIELDS) {
+        if (!is_late(reply) || mig->step.action == KW_MIGRATION_LOCK) return false;
+        apply(mig); /* the source is not blocked again until the target responds */
+        return true;
+    }
+    const redisReply *status = reply->element[STATUS];
+    parts->is_ready = kw_redis_text_is(status, "ready");
+    if (parts->is_ready || kw_redis_text_is(status, "more")) {
+        snprintf(parts->sent_id, sizeof(parts->sent_id), "%s", kw_redis_string(reply->element[PART_ID]));
+        parts->cost = (unsigned)kw_redis_int(reply->element[COST], 0);
+        parts->change_cost = (unsigned)kw_redis_int(reply->element[CHANGE_COST], 0);
+        apply(mig);
+        return true;
+    }
+    if (kw_redis_text_is(status, "committed")) install(mig, reply);
+    parts->has_failed = kw_redis_text_is(status, "failed");
+    if (parts->has_failed)
+        kw_log(KW_LOG_WARNING,
+               "migration: Cannot copy a key of slot %d in parts. It is sent whole, which blocks both primaries.",
+               parts->slot);
+    parts->outcome = KW_COPY_NONE;
+    return true;
+}
+
+static const char *mode_of(const struct kw_migration *mig) {
+    if (mig->step.action == KW_MIGRATION_COPY) return mig->progress.batch == KW_BATCH_LOCKED ? "finish" : "follow";
+    return mig->step.action == KW_MIGRATION_LOCK ? "lock" : "commit";
+}
+
+void kw_parts_send(struct kw_migration *mig) {
+    struct kw_migration_parts *parts = &mig->parts;
+    KW_ASSERT(parts->slot >= 0);
+    parts->outcome = KW_COPY_RUNNING;
+    parts->sent_id[0] = '\0';
+    parts->cost = parts->change_cost = 0;
+    mig->sending.batch = (struct kw_slot_set){0};
+    kw_slot_set_add(&mig->sending.batch, (unsigned)parts->slot);
+    if (!parts->has_ack) {
+        apply(mig);
+        return;
+    }
+    struct kw_node_command call = kw_migration_migrate_script(mig, kw_lua_migration_parts_send, false);
+    kw_node_command_text(&call, mode_of(mig));
+    kw_node_command_number(&call, parts->slot);
+    kw_node_command_arg(&call, kw_slot_tag((unsigned)parts->slot), KW_SLOT_TAG_LEN);
+    kw_node_command_arg(&call, parts->ack.data, parts->ack.len);
+    kw_node_command_number(&call, kw_migration_max_bytes(mig));
+    kw_node_command_number(&call, kw_migration_max_measured(mig) + 2LL * KW_PACE_KEYS_MAX); /* all that LOCK has seen */
+    kw_node_command_number(&call, (long long)kw_pace_keys(&mig->pace) * KW_MIGRATION_KEY_BYTES);
+    kw_migration_send_call(mig, &mig->from, &call, on_sent);
+}

@@ -1,0 +1,320 @@
+"""Large keys migrate in parts while clients write to them. A plain server gets the same commands, and must agree."""
+
+import threading
+import time
+
+import pytest
+
+import harness
+import large_keys
+from harness import wait_until
+from meta_harness import SECRET, MetaCluster
+from migration_harness import forbid_atomic_migration
+
+TAG, SIZE = "{b}", 20000  # on the first shard
+SLOT = harness.slot_of(TAG)
+
+needs_staging = pytest.mark.skipif(harness.server_release().startswith("valkey"), reason="Valkey gets large keys only in an open slot")
+
+
+class Base(harness.ProxyTest):
+    """Each test has its own cluster, where a key of 25 KB counts as large."""
+
+    @classmethod
+    def setUpClass(cls):
+        pass
+
+    @classmethod
+    def tearDownClass(cls):
+        pass
+
+    def setUp(self):
+        self.cluster = harness.Cluster(2, 1, 15000)
+        self.addCleanup(self.cluster.stop)
+        self.meta = MetaCluster(1, {"move-max-block-ms": 1, "move-max-p99-ms": 0})
+        self.addCleanup(self.meta.close)
+        self.service = self.meta.leader()
+        self.meta.attach(self.cluster)
+        self.proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 30000})
+        self.addCleanup(self.proxy.stop)
+        server = harness.Server().start()
+        self.addCleanup(server.kill)
+        self.c, self.plain, self.values = self.client(), server.client(), []
+        self.addCleanup(self.plain.close)
+        self.source, self.target = self.cluster.nodes[:2]
+        forbid_atomic_migration(self.cluster)
+        self.meta.wait_in_sync()
+
+    def both(self, *commands):
+        def run(client):
+            return ["error" if isinstance(reply, harness.ReplyError) else reply for reply in client.pipeline(commands)]
+
+        self.assertEqual(run(self.c), run(self.plain), commands[:4])
+
+    def create(self, *types, size=SIZE):
+        for kind in types:
+            value = kind("%s%s:%d" % (TAG, kind.__name__, len(self.values)), size, len(self.values))
+            self.both(*value.fill())
+            if kind is large_keys.Stream and b"idmp-duration" in self.plain("XINFO", "STREAM", value.key):
+                self.both(("DEL", value.key))  # this server's streams cannot be divided
+            else:
+                self.values.append(value)
+        return self.values[-1].key
+
+    def write(self):
+        self.both(*(command for value in self.values for command in value.write()))
+
+    def record(self):
+        return self.service.keyway("GET", "operations", "move").decode()
+
+    def start(self):
+        self.service.keyway("RESHARD", "SLOTS", SLOT, "FROM", self.source.id, "TO", self.target.id)
+
+    def start_slowly(self):
+        self.service("CONFIG", "SET", "move-share", 1)
+        self.start()
+        self.wait_parts(2)
+
+    def parts(self):
+        return int(self.target.info("commandstats").get("cmdstat_restore-asking", "calls=0").split(",")[0][6:])
+
+    def wait_parts(self, count):
+        goal = self.parts() + count
+        wait_until(lambda: self.parts() >= goal, 30, "more parts")
+
+    def finish(self, write=None, moved=1):
+        self.service("CONFIG", "SET", "move-share", 80)
+        deadline = time.monotonic() + 90
+        while not self.record().startswith("move ended"):
+            self.assertLess(time.monotonic(), deadline, self.service.keyway("OPS"))
+            (write or self.write)()
+        self.assertIn(" moved=%d " % moved, self.record())
+        self.assertNotIn("sent whole", self.service.log())
+        self.compare()
+
+    def compare(self):
+        for value in self.values:
+            self.assertTrue(value.read(self.c) == value.read(self.plain), value.key)
+            self.both(("PEXPIRETIME", value.key))
+        keys = len(self.plain("KEYS", TAG + "*"))
+
+        def counts():
+            return sorted(len([key for key in node("CLUSTER", "GETKEYSINSLOT", SLOT, 10**6) if b"}ended:" not in key]) for node in self.cluster.nodes)
+
+        wait_until(lambda: counts() == [0, 0, keys, keys], 30, "one shard to have the keys, and nothing else")
+        for node in self.cluster.nodes:
+            wait_until(lambda node=node: b"[" not in node("CLUSTER", "NODES"), 30, "the slot to be stable")
+
+    def restarts(self):
+        return self.source.log_tail(10**6).count("Cannot follow a change")
+
+
+class Following(Base):
+    @pytest.mark.core
+    def test_every_type_moves_while_it_changes(self):
+        self.both(("PEXPIREAT", self.create(*large_keys.TYPES), 4000000000000), ("SET", TAG + "small", 1))
+        self.start()
+        self.finish()
+        self.assertGreater(self.parts(), 20)
+        self.assertEqual(self.restarts(), 0)
+
+    def test_transactions_and_scripts_are_followed(self):
+        self.create(large_keys.SortedSet, large_keys.List, large_keys.Set)
+
+        def write():
+            for (command,) in (value.write() for value in self.values):
+                self.both(("MULTI",), command, ("INCR", "{a}elsewhere"), ("EXEC",))
+            for (command,) in (value.write() for value in self.values):
+                self.both(("EVAL", "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))", 1, command[1], command[0], *command[2:]))
+
+        self.start()
+        self.finish(write)
+        self.assertEqual(self.restarts(), 0)
+
+    def test_a_queued_command_runs_several_parts_later(self):
+        key = self.create(large_keys.String)
+        self.start_slowly()
+        with self.source.client() as direct:
+            direct.pipeline([("MULTI",), ("SETRANGE", key, 0, "late")])
+            self.wait_parts(2)
+            direct.ok("EXEC")
+        self.plain("SETRANGE", key, 0, "late")
+        self.finish()
+
+    def test_a_client_that_stalls_in_a_transaction_is_closed(self):
+        key = self.create(large_keys.Set)
+        with self.source.client() as direct:
+            direct.pipeline([("MULTI",), ("SADD", key, "late")])
+            self.start()
+            self.finish()
+            self.assertEqual(direct.sock.recv(1), b"")
+
+    def test_some_transaction_is_always_open(self):
+        self.create(large_keys.Hash)
+        with self.source.client() as first, self.source.client() as second:
+            clients, stop = [first, second], threading.Event()
+
+            def overlap():
+                while not stop.wait(0.01):
+                    clients[1].ok("MULTI")
+                    clients[0].ok("EXEC")
+                    clients.reverse()
+
+            first.ok("MULTI")
+            worker = harness.Worker(overlap)
+            self.start()
+            self.finish()
+            stop.set()
+            worker.finish()
+
+    def test_keys_are_replaced_and_deleted(self):
+        self.create(large_keys.SortedSet, large_keys.SortedSet, large_keys.Hash)
+        self.start_slowly()
+        deleted, renamed = self.values.pop(), self.values.pop()
+        self.both(("DEL", deleted.key), ("ZADD", renamed.key, 5, "new"), ("RENAME", renamed.key, self.values[0].key))
+        self.finish()
+
+    def test_writes_that_cannot_be_followed_wait(self):
+        members, board, queue = self.create(large_keys.Set), self.create(large_keys.SortedSet), self.create(large_keys.List)
+
+        def write():
+            self.plain("SREM", members, self.c.ok("SPOP", members))
+            self.both(("ZREMRANGEBYRANK", board, 500, 500), ("LSET", queue, 7, self.values[2].new()))
+            self.write()
+
+        self.start()
+        self.finish(write)
+        self.assertEqual(self.source.log_tail(10**6).count("Its writers will wait"), 3)
+
+    def test_readers_do_not_wait_for_a_locked_key(self):
+        key = self.create(large_keys.Set, size=200000)
+        self.start()
+        with self.source.client() as direct:
+            while isinstance(member := direct("SPOP", key), bytes):
+                self.plain("SREM", key, member)
+            self.service.stop()
+            self.assertIn("LOCKED", str(member))
+            self.both(("SCARD", key))
+        self.service.cont()
+        self.finish()
+
+    def test_more_keys_than_one_copy_takes(self):
+        self.create(*[large_keys.String] * 70, size=1000)
+        self.both(*(("SET", "%s%d" % (TAG, i), i) for i in range(3000)))
+        self.start()
+        self.finish()
+
+    def test_a_key_whose_samples_are_small(self):
+        key = self.create(large_keys.List, size=2000)
+        self.both(*[("RPUSH", key, "x" * 100000)] * 50)
+        self.start()
+        self.finish()
+        self.assertGreater(self.parts(), 5)
+
+    @needs_staging
+    def test_clients_do_not_see_the_copy(self):
+        key = self.create(large_keys.SortedSet)
+        self.c.ok("CONFIG", "SET", "notify-keyspace-events", "KA")
+        listener = self.client()
+        listener("PSUBSCRIBE", "__keyspace*")
+        self.start_slowly()
+        self.both(("KEYS", "*"), ("RANDOMKEY",), ("MGET", TAG + "missing", key), ("EVAL", "return redis.call('GET', KEYS[1] .. 'x')", 1, key))
+        self.assertIn("move staging", self.record())
+        self.finish(lambda: None)
+        self.both(("ZINCRBY", key, 1, "last"))
+        self.assertEqual(listener.read()[3], b"zincr")
+
+
+class Interruptions(Base):
+    def setUp(self):
+        super().setUp()
+        self.create(*large_keys.TYPES, size=5000)
+        self.assertEqual(self.c("WAIT", 1, 30000), 1)
+
+    @needs_staging
+    def test_cancel(self):
+        self.start_slowly()
+        self.service.keyway("CANCEL", "move")
+        self.finish(moved=0)
+
+    @needs_staging
+    def test_the_target_runs_out_of_memory(self):
+        self.start_slowly()
+        self.target("CONFIG", "SET", "maxmemory", 100000)
+        wait_until(lambda: "maxmemory" in self.record(), 30, "the migration to stop")
+        self.finish(moved=0)
+
+    def test_the_keys_do_not_fit(self):
+        self.create(large_keys.String, size=300000)
+        self.target("CONFIG", "SET", "maxmemory", int(self.target.info("memory")["used_memory"]) + 10**7)
+        self.service.kill()  # so that it knows the limit from the start
+        self.service.start()
+        self.meta.leader()
+        self.start()
+        self.finish(moved=0)
+        self.assertEqual(self.parts(), 0)
+
+    def test_a_flush_of_database_0_leaves_the_copy(self):
+        """It could be that of another database's key."""
+        self.start_slowly()
+        self.service.stop()
+        copies = self.target("KEYS", "*}cop*")
+        self.both(("FLUSHDB",))
+        self.assertLessEqual(set(copies), set(self.target("KEYS", "*}cop*")))
+        self.service.cont()
+        self.values = []
+        self.finish()
+
+    def test_a_flush(self):
+        self.start_slowly()
+        self.both(("FLUSHALL",))
+        self.values = []
+        self.create(large_keys.SortedSet, size=4000)
+        self.finish()
+
+    def test_the_target_loses_a_copy(self):
+        self.start_slowly()
+        with self.target.client() as direct:
+            for name in direct("KEYS", "*copy:*"):
+                self.assertEqual(direct.pipeline([("ASKING",), ("DEL", name)]), [b"OK", 1])
+        self.finish()
+
+    def test_the_leader_restarts(self):
+        self.start_slowly()
+        self.service.kill()
+        self.write()
+        self.service.start()
+        self.meta.leader()
+        self.finish()
+
+    def crash(self, node):
+        (replica,) = self.cluster.replicas_of(node)
+        node.kill()
+        wait_until(lambda: replica("ROLE")[0] == b"master", 30, "the failover")
+        node.start()
+        self.finish()
+
+    def test_the_source_crashes(self):
+        self.start_slowly()
+        self.crash(self.source)
+
+    def test_the_target_crashes(self):
+        self.start_slowly()
+        self.crash(self.target)
+
+    def stop_before_rename(self):
+        """The hidden copies are then the only ones."""
+        self.start_slowly()
+        self.target("ACL", "SETUSER", self.target.user, "-rename")
+        self.service("CONFIG", "SET", "move-share", 80)
+        wait_until(lambda: not self.source("KEYS", TAG + "*"), 60, "the source to delete the keys")
+
+    def test_the_target_crashes_with_the_only_copy(self):
+        self.stop_before_rename()
+        self.crash(self.target)
+
+    def test_the_source_crashes_after_deleting_the_keys(self):
+        self.stop_before_rename()
+        self.source.freeze()
+        self.target("ACL", "SETUSER", self.target.user, "+rename")
+        self.crash(self.source)
