@@ -5,6 +5,7 @@ through two proxies. Each migration meets one fault of `./dev chaos failover`, o
 Valkey 9.1, atomic and key-by-key migrations alternate. In addition to the checks of that scenario:
 
 * After each migration, every key is on exactly one shard and its replicas, with the correct value and expiration time.
+* Large sorted sets, which are copied in parts while clients write to them, keep every member and every increment.
 * All Redis nodes and the metadata service agree on the slot map, and no slot is left migrating or importing.
 * A scan through a proxy returns every key that existed for the entire scan.
 * Clients never see MOVED, ASK, TRYAGAIN or CLUSTERDOWN, and see no errors at all unless a process fails.
@@ -98,6 +99,45 @@ class TransactionWriter(ErrorCheckingClient, registers.TransactionWriter):
     allowed_errors = ALLOWED_TRANSACTION_ERRORS
 
 
+class BoardWriter(ErrorCheckingClient, data.Client):
+    """Increments scores in a large sorted set for each hash tag."""
+
+    MEMBERS, PAUSE_S = [b"%0600d" % i for i in range(1000)], 0.003
+
+    def __init__(self, run, number, tags):
+        super().__init__(run, number)
+        self.keys = ["{%s}board" % tag for tag in tags]
+        self.sent, self.acknowledged = collections.Counter(), {}  # by key and member: increments; score and time
+        with self.proxies[0].client() as c:
+            for key in self.keys:
+                c.ok("ZADD", key, *(word for member in self.MEMBERS for word in (0, member)))
+
+    def compare(self, entry, score):
+        expected, at = self.acknowledged.pop(entry, (0, 0))
+        if score < expected:
+            self.checker.lost(at, "%s has a score of %d instead of %d" % (entry[0], score, expected))
+        elif score > self.sent[entry]:
+            self.checker.fail("%s has a score of %d after %d increments" % (entry[0], score, self.sent[entry]))
+
+    def step(self):
+        entry = self.rng.choice(self.keys), self.rng.choice(self.MEMBERS)
+        (reply,) = self.send(("ZINCRBY", entry[0], 1, entry[1])) or [None]
+        if isinstance(reply, bytes):
+            self.compare(entry, int(reply) - 1)
+            self.acknowledged[entry] = int(reply), time.monotonic()
+        self.sent[entry] += 1
+
+    def check(self, c):
+        for key in self.keys:
+            scores = c.ok("ZMSCORE", key, *self.MEMBERS)
+            if None in scores:
+                self.checker.fail("%s has lost %d members" % (key, scores.count(None)))
+                continue
+            for member, score in zip(self.MEMBERS, scores):
+                self.compare((key, member), int(score))
+                self.acknowledged[key, member] = int(score), time.monotonic()
+
+
 class Scanner(ErrorCheckingClient, data.Client):
     """Runs full scans in a loop. Abandons a scan if its connection closes."""
 
@@ -142,7 +182,7 @@ class Run(failover.Run):
     def create_clients(self):
         clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
         tags = ["t%d" % tag for tag in range(data.TAGS)]
-        return clients + [RegisterWriter(self, 8, tags), TransactionWriter(self, 9, registers.Counters(tags[:6]))]
+        return clients + [RegisterWriter(self, 8, tags), TransactionWriter(self, 9, registers.Counters(tags[:6])), BoardWriter(self, 10, tags[:12])]
 
     def spare(self, name):
         directory = os.path.join(self.cluster.dir, name)
@@ -165,20 +205,20 @@ class Run(failover.Run):
 
     def add(self):
         replicas = [arg for spare in self.spares[1:] for arg in ("--replica", spare.addr)]
-        return ["shard", "add", self.spares[0].addr, *replicas, "--large"]
+        return ["shard", "add", self.spares[0].addr, *replicas]
 
     def remove(self):
         """Removes the spares' shard, regardless of which spare is its primary. The spares are empty afterward."""
-        return ["shard", "remove", self.spares[0].addr, "--large"]
+        return ["shard", "remove", self.spares[0].addr]
 
     def reshard(self):
         source, target = self.rng.sample(self.shards(), 2)
         slots = self.rng.choice((1, 100, self.rng.randrange(1, MAX_SLOTS)))
         slots = min(slots, (source["slots"] + 1) // 2)  # healthy() writes a key to each shard
-        return ["reshard", "--slots", str(slots), "--from", source["id"], "--to", target["id"], "--large"]
+        return ["reshard", "--slots", str(slots), "--from", source["id"], "--to", target["id"]]
 
     def rebalance(self):
-        return ["rebalance", "--large"]
+        return ["rebalance"]
 
     def cli(self, args):
         env = dict(os.environ, KEYWAY_META_SECRET=SECRET)
@@ -323,7 +363,7 @@ class Run(failover.Run):
             for key in node("KEYS", "*") if row["role"] == "primary" else []:
                 if key in seen:
                     found.append("%r is on both %s and %s" % (key, seen[key], node.addr))
-                elif key.startswith(b"keyway:") and not key.startswith(b"keyway:{"):
+                elif key.startswith(b"keyway:") and (not key.startswith(b"keyway:{") or b"}cop" in key):
                     found.append("the internal key %r remains" % key)
                 seen[key] = node.addr
         return found

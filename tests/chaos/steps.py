@@ -45,7 +45,7 @@ STEPS = """look measure record begin mark confirm accept confirm lock confirm se
 FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "cut"), ("source", "target", "leader"))]
 FAULTS += ["replace_source", "replace_target"]
 ATOMIC_FAULTS = FAULTS + ["stall_source", "stall_target", "cut_link", "lose_target"]
-STEPS_MAX = 40  # the number of the leader's steps varies, because polls repeat and clients may use the slot
+STEPS_MAX = 80  # the number of the leader's steps varies, because polls repeat and clients may use the slot
 
 # The phases of an atomic migration: the node that is halted, and the function of each server at which it halts.
 PHASES = {
@@ -259,6 +259,13 @@ class BusyRun(Run):
         return clients
 
 
+class LargeKeyRun(Run):
+    """The slot has a key that is copied in parts, and a client writes to it."""
+
+    def create_clients(self):
+        return [moves.BoardWriter(self, 0, [TAG])]
+
+
 class AtomicRun(BusyRun):
     """The servers migrate the slot."""
 
@@ -331,14 +338,15 @@ def main():
     parser.add_argument("--durable", type=int, help="Set `durable` on the proxies (default: 0 with atomic migration, otherwise 1)")
     parser.add_argument("--key-by-key", action="store_true", help="Use MIGRATE even if the servers have atomic migration")
     parser.add_argument("--busy", action="store_true", help="Use the slot while it migrates key by key, too")
+    parser.add_argument("--large-key", action="store_true", help="Add a busy key that is copied in parts. Implies --key-by-key")
     parser.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
     options = parser.parse_args()
-    atomic = harness.has_atomic_migration() and not options.key_by_key
-    run_class = AtomicRun if atomic else BusyRun if options.busy else Run
+    atomic = harness.has_atomic_migration() and not options.key_by_key and not options.large_key
+    run_class = AtomicRun if atomic else LargeKeyRun if options.large_key else BusyRun if options.busy else Run
     if options.durable is not None:
         run_class.DURABLE = options.durable
     options.only = options.only or (ATOMIC_FAULTS if atomic else FAULTS)
-    options.steps = options.steps or [*(PHASES if atomic else ()), *range(1, STEPS_MAX + 1)]
+    options.steps = options.steps or [*(PHASES if atomic else ()), *range(1, STEPS_MAX // (1 if options.large_key else 2) + 1)]
     if not atomic and (set(options.steps) & set(PHASES) or not set(options.only) <= {*FAULTS, "nothing"}):
         parser.error("this step or fault needs a server with atomic migration")
     faults = [fault for fault in options.only if not (options.no_cuts and fault.startswith("cut"))]

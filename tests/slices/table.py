@@ -82,7 +82,7 @@ for server in ("default", "redis-8.8", "valkey-9.1"):
             f"./dev test optimized {CHAOS} -k 'test_guarantee and {server} and durable-{durable}'")  # fmt: skip
 add("chaos-replicas", "Every fault with two replicas", FAILOVER, f"./dev test optimized {CHAOS} -k two_replicas")
 add("events", "Ordinary events, compared with plain Redis Cluster", [*FAILOVER, "proxy/upstream/", "bench/events"], "./dev bench events")
-add("chaos-steps", "A fault after each step of a migration", MIGRATION, f"./dev test optimized {CHAOS} -k migration_step", parts=10)
+add("chaos-steps", "A fault after each step of a migration", MIGRATION, f"./dev test optimized {CHAOS} -k migration_step", parts=12)
 
 add("packages", "The Debian packages and the main playbooks", [*ANSIBLE, "docs/deploy/systemd.md"], "./dev test packaged -m 'packages and not slow'")
 add_steps("playbooks", "The other playbooks on six hosts", PLAYBOOKS,
