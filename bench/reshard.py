@@ -6,6 +6,10 @@
   database     Migrate a numbered database with a million keys, without --large
   leaderboard  Migrate a sorted set with 5 million members, without --large
   slot         Migrate one idle slot with 100 keys on the default server
+  scale-in     Empty a shard that has such a sorted set, a stream and a queue, all busy, without atomic migration
+  empty-slots  Migrate 2,048 empty slots without atomic migration
+
+The last two run only if --only lists them. Their baseline is commit 765f4c56.
 
 Every migration starts from a new cluster with the same data, and the methods take turns. The load always goes through
 a Keyway proxy, so only the migration method differs. Afterward, every node must have the expected number of keys, and
@@ -30,6 +34,7 @@ import harness
 import measure
 import meta_harness
 import reshard_data as data
+import reshard_key_by_key
 
 JSON = os.path.join(harness.REPO, "build", "bench-reshard.json")
 BASELINE = "997cb7a"
@@ -56,8 +61,8 @@ def parse(args):
     parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
     options = parser.parse_args(args)
     options.only = options.only.split(",")
-    if not set(options.only) <= set(ROWS):
-        parser.error("--only takes %s" % ", ".join(ROWS))
+    if not set(options.only) <= set(ROWS + reshard_key_by_key.ROWS):
+        parser.error("--only takes %s" % ", ".join(ROWS + reshard_key_by_key.ROWS))
     return options
 
 
@@ -318,16 +323,20 @@ def measure_once(row, method_class, options, rates):
         }
 
 
+def chosen_server(options):
+    try:
+        return os.path.abspath(options.server) if os.sep in options.server else harness.newer_server(options.server)
+    except unittest.SkipTest as e:
+        raise SystemExit("bench: %s" % e)
+
+
 def create_row(name, options):
     keys, megabytes, members = (max(1, int(size * options.scale)) for size in (1000000, 5000, 5000000))
     ours = [Keyway] + [Baseline] * options.baseline
     if name == "cpu":
         title = "`shard add` with {:,} keys and no load".format(keys)
         return Row(name, title, harness.redis_server(), [data.SmallKeys(keys, options.size)], ours + [BareMigrate], loaded=False)
-    try:
-        server = os.path.abspath(options.server) if os.sep in options.server else harness.newer_server(options.server)
-    except unittest.SkipTest as e:
-        raise SystemExit("bench: %s" % e)
+    server = chosen_server(options)
     ours += [BareAtomic] * options.floor
     if name == "keys":
         return Row(name, "`shard add` with {:,} keys".format(keys), server, [data.SmallKeys(keys, options.size)], ours + [RedisCli])
@@ -420,7 +429,9 @@ def main(args):
     options = parse(args)
     stored, rates = {"kind": "reshard", "machine": measure.host_info(), "rows": [], "runs": [], "one_slot_ms": None}, {}
     for name in options.only:
-        if name == "slot":
+        if name in reshard_key_by_key.ROWS:
+            reshard_key_by_key.run(name, chosen_server(options), options)
+        elif name == "slot":
             stored["one_slot_ms"] = one_slot_ms()
         else:
             row = create_row(name, options)
@@ -432,4 +443,5 @@ def main(args):
             stored["rows"].append({"name": name, "title": row.title, "version": measure.version_of(row.server), "rate": rates.get(name, 0)})
         with open(options.json, "w") as f:
             json.dump(stored, f, indent=1)
-    print("\nMedians of %d runs each\n\n%s" % (options.runs, render(stored)))
+    if stored["rows"] or stored["one_slot_ms"]:
+        print("\nMedians of %d runs each\n\n%s" % (options.runs, render(stored)))
