@@ -27,7 +27,7 @@ local function for_each_range(subcommand, slots)
   end
 end
 
--- Unassigns a set of slots, whoever owns them. A replica may do that, but not run SETSLOT.
+-- Unassigns a set of slots, regardless of their owners. A replica may do that, but not run SETSLOT.
 local function unassign(slots)
   if not next(slots) then
     return
