@@ -147,9 +147,10 @@ static void on_stamp(const unsigned char *payload, uint64_t now) {
  * running script now, because the shard will never have its writes.
  */
 static void on_order(const kw_node_id *sender, const unsigned char *payload, uint64_t now) {
-    uint64_t term;
-    memcpy(&term, payload, sizeof term);
-    kw_order order = {le64toh(term), *sender};
+    kw_order_message message;
+    memcpy(&message, payload, sizeof message);
+    if (memcmp(message.recipient, kw_node_own_id(), sizeof message.recipient) != 0) return;
+    kw_order order = {le64toh(message.term), *sender};
     if (order.term == rule.order.term && !follows_order()) kw_order_follow(&rule);
     if (!rule.order.term || order.term <= rule.order.term || !kw_rule_order(&rule, &order, now)) return;
     apply_order();
@@ -202,7 +203,7 @@ static void on_message(rm_context *context, const char *sender_id, uint8_t type,
     bool from_primary = rule.replica && strcmp(sender.bytes, kw_lease_primary_id()) == 0;
     if (type == MESSAGE_REPORT && length == sizeof(report) && !rule.replica) on_report(&sender, payload, now);
     if (type == MESSAGE_STAMP && length == sizeof(uint64_t) && from_primary) on_stamp(payload, now);
-    if (type == KW_ORDER_MESSAGE && length == sizeof(uint64_t)) on_order(&sender, payload, now);
+    if (type == KW_ORDER_MESSAGE && length == sizeof(kw_order_message)) on_order(&sender, payload, now);
     if (type == MESSAGE_RESTORE && length == sizeof(uint32_t)) on_restore(&sender, payload);
 }
 

@@ -44,10 +44,12 @@ void kw_order_on_report(const kw_node_id *sender) {
 }
 
 void kw_order_announce(const kw_lease_rule *rule) {
-    uint64_t term = htole64(rule->order.term);
-    for (unsigned i = 0; i < peer_count && kw_rule_leads(rule); i++)
-        if (!peers[i].has_reported)
-            rm.SendClusterMessage(kw_context, peers[i].id.bytes, KW_ORDER_MESSAGE, (const char *)&term, sizeof term);
+    kw_order_message message = {.term = htole64(rule->order.term)};
+    for (unsigned i = 0; i < peer_count && kw_rule_leads(rule); i++) {
+        if (peers[i].has_reported) continue;
+        memcpy(message.recipient, peers[i].id.bytes, sizeof message.recipient);
+        rm.SendClusterMessage(kw_context, peers[i].id.bytes, KW_ORDER_MESSAGE, (const char *)&message, sizeof message);
+    }
 }
 
 /* The order follows the claim, because a replica can follow only a node that it knows as a primary. */

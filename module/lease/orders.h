@@ -5,7 +5,13 @@
 #include "module/server/api.h"
 
 enum { KW_ORDER_PEERS_MAX = 64 };
-enum { KW_ORDER_MESSAGE = 186 }; /* on the cluster bus: a term, little-endian, whose primary is the sender */
+enum { KW_ORDER_MESSAGE = 186 };
+
+/* An order on the cluster bus. Its sender is the primary. */
+typedef struct {
+    uint64_t term;                  /* little-endian */
+    char recipient[KW_RULE_ID_LEN]; /* a node of another shard may have taken the recipient's address */
+} kw_order_message;
 
 extern bool kw_takeover_is_due; /* only orders.c changes it */
 

@@ -4,6 +4,7 @@ tests/tools/names_shim.c stands in for DNS. tests/containers/ repeats this in ne
 
 import itertools
 import os
+import re
 import signal
 import subprocess
 import unittest
@@ -103,6 +104,40 @@ class TestWithMetadataService(harness.ProxyTest):
         self.assertIn("both listed at that address", done.stderr)
         gone.start()
         self.wait_recovered()
+
+
+class TestAddressOfAReplacedPrimary(unittest.TestCase):
+    def test_node_of_another_shard_ignores_the_successor(self):
+        """The successor keeps sending its order to the old address, until a reply shows that another node has it."""
+        cluster = harness.Cluster(2, 1, 60000)
+        self.addCleanup(cluster.stop)
+        meta = MetaCluster(1, {"cluster-nodes": " ".join(cluster.addresses())})
+        self.addCleanup(meta.close)
+        meta.attach(cluster)
+
+        def ordered_primary(node):
+            return node.info("keyway").get("keyway_order_primary")
+
+        def sent():
+            return int(re.search(rb"module_sent:(\d+)", successor("CLUSTER", "INFO"))[1])
+
+        successor, stranger = [node for node in cluster.nodes if node.info("replication")["role"] == "slave"]
+        meta.wait_in_sync(successor)
+        old, own = (cluster.by_id(wait_until(lambda n=n: ordered_primary(n), 30, "the order")) for n in (successor, stranger))
+        old.kill()
+        wait_until(lambda: ordered_primary(successor) == successor.id, 30, "the failover")
+        meta.nodes[0].terminate()
+        stranger.kill(signal.SIGTERM)
+        stranger.port, stranger.bus_port = old.port, old.bus_port
+        successor.freeze()
+        stranger.start()
+        stranger.freeze()
+        successor.thaw()
+        before = sent()
+        wait_until(lambda: sent() > before + 10, 30, "the successor to send its order")
+        stranger.thaw()
+        wait_until(lambda: b"noaddr" in successor("CLUSTER", "NODES"), 30, "the successor to notice")
+        self.assertEqual(ordered_primary(stranger), own.id)
 
 
 class TestSwappedPrimaries(unittest.TestCase):
