@@ -11,13 +11,14 @@
 #include "base/module_version.h"
 #include "module/blocked_client_order.h"
 #include "module/families.h"
+#include "module/family_move.h"
 #include "module/filter/filter.h"
-#include "module/followed_keys.h"
 #include "module/lease/lease.h"
 #include "module/lease/orders.h"
 #include "module/lease/stop_serving.h"
 #include "module/lib/slots.h"
 #include "module/migration_guards.h"
+#include "module/mover/slot_copies.h"
 #include "module/script_key_names.h"
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
@@ -186,9 +187,10 @@ bool kw_commands_register(rm_context *context) {
         {"kw.managed", kw_managed_command, "fast no-auth allow-stale"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
         {"kw.create", create_command, "write fast"},
-        {"kw.follow", kw_follow_command, "no-slowlog no-monitor"},
+        {"kw.parts", kw_parts_command, "write admin no-slowlog"},
         {"kw.import", kw_import_command, "fast may-replicate"},
         {"kw.families", kw_families_command, "fast deny-script"},
+        {"kw.hides", kw_hides_command, "fast no-auth no-monitor"},
         {"kw.move", kw_move_command, "write admin deny-script no-slowlog"},
         {"kw.slots", slots_command, ""},
         {"kw.step", kw_step_command, "write"},

@@ -1,18 +1,40 @@
-/* The key families that the metadata leader has stored on this node, and the move of keys when they change. */
+/* The key families that the metadata leader has stored on this node, and the phase of their change. */
 #pragma once
 
 #include "base/family_patterns.h"
 #include "module/lib/arena.h"
 #include "module/server/api.h"
 
-extern bool kw_has_families;       /* only families.c changes it */
+#define KW_OTHER_FAMILIES "ERR the node has other key families"
+
+enum { KW_FAMILIES_ARGUMENTS = 7 }; /* of KW.MOVE SET */
+
+typedef enum {
+    KW_MOVE_SETTLED,
+    KW_MOVE_SCANNING,
+    KW_MOVE_COPYING,    /* clients cannot use the new names */
+    KW_MOVE_DRAINING,   /* only the scripts and transactions that have started can use the old ones */
+    KW_MOVE_FROZEN,     /* nothing can */
+    KW_MOVE_CLEANING,   /* the new names are in force, and the originals are being deleted */
+    KW_MOVE_DISCARDING, /* the old names are in force again, and the copies are being deleted */
+} kw_move_phase;
+
+extern kw_move_phase kw_families_phase;
+extern bool kw_has_families;       /* only families.c changes these two */
 extern bool kw_families_are_stale; /* set it when the function libraries may have changed */
 
-rm_command_fn kw_move_command, kw_families_command;
+rm_command_fn kw_families_command, kw_hides_command;
+/* Applies and stores the arguments of KW.MOVE SET. Returns an error, or NULL. */
+const char *kw_families_set(rm_context *context, rm_string **args, bool *is_same_change);
+uint64_t kw_families_serial(void);
+/* Returns what the change means for a key. With KW_KEY_MOVES, copies the new name to `arena` if that is not NULL. */
+enum kw_key_fate kw_families_fate(kw_text name, kw_arena *arena, kw_text *new_name);
+/* Returns true for a copy that clients cannot use yet, and for an original that they can no longer use. */
+bool kw_families_hide(kw_text name);
+/* Returns true if the new families take the key for a job. */
+bool kw_families_name_job(kw_text name);
 /* Reads the state if it is stale. Call it only between commands. */
 void kw_families_reload(void);
-/* Forgets the keys that were found for a move, because the data has been replaced. */
-void kw_families_reset_search(void);
 /* Returns true if a script or transaction cannot use the key now. One that has started gets updated names instead. */
 bool kw_families_block(kw_text key, bool has_started);
 /* Adds the INFO fields that tell a flush whether keys are moving between shards, or have moved for a family. */

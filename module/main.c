@@ -9,8 +9,8 @@
 #include "module/blocked_client_order.h"
 #include "module/commands.h"
 #include "module/families.h"
+#include "module/family_move.h"
 #include "module/filter/filter.h"
-#include "module/followed_keys.h"
 #include "module/lease/aof_record.h"
 #include "module/lease/divergence.h"
 #include "module/lease/lease.h"
@@ -19,6 +19,9 @@
 #include "module/lease/stall.h"
 #include "module/lease/stop_serving.h"
 #include "module/migration_guards.h"
+#include "module/mover/followed_keys.h"
+#include "module/mover/slot_copies.h"
+#include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/catalog.h"
 #include "module/server/clients.h"
@@ -55,10 +58,16 @@ static void on_loop(bool after_sleep) {
     (void)kw_catalog_load(); /* each step reports a failure */
 }
 
+static void forget_copies(void) {
+    kw_move_reset();
+    kw_followed_stop();
+    kw_transfer_forget(KW_TEXT(""));
+}
+
 /* Keys may have disappeared without a keyspace event. */
 static void recheck_keys(bool are_replaced) {
     if (kw_locked_slots > 0) kw_locks_invalidate();
-    if (are_replaced) kw_follow_stop();
+    if (are_replaced) forget_copies();
     kw_queues_expire_versions(are_replaced);
     kw_queues_tick();
 }
@@ -69,7 +78,7 @@ static void on_timer(void) {
     if (kw_lease_file_is_diverged()) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
     kw_aof_invalidate();
     kw_databases_tick();
-    kw_follow_tick();
+    kw_followed_tick();
     recheck_keys(false);
     kw_stable_slots_tick();
 }
@@ -78,8 +87,7 @@ static void on_timer(void) {
 static void start_term(void) {
     kw_steps_on_new_term();
     kw_stable_slots_forget();
-    kw_families_reset_search();
-    kw_follow_stop();
+    forget_copies();
     kw_families_are_stale = true;
     kw_identity_invalidate();
 }
@@ -151,7 +159,12 @@ static void print_state(rm_info_context *info) {
 static void print_info(rm_info_context *info, int for_crash_report) {
     if (for_crash_report) return;
     if (rm.InfoAddSection(info, "") == RM_OK) print_state(info);
-    kw_databases_print_info(info);
+    kw_databases_print_info(info, kw_families_phase >= KW_MOVE_COPYING ? kw_move_count_hidden() : -1);
+}
+
+static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
+    if (type == RM_ON_EVICTED) kw_parts_on_eviction(kw_text_of(key));
+    return kw_locks_on_key_event(context, type, event, key);
 }
 
 static bool subscribe(rm_context *context) {
@@ -162,7 +175,7 @@ static bool subscribe(rm_context *context) {
         if (rm.SubscribeToServerEvent(context, (rm_event){events[i], 1}, on_server_event) != RM_OK) return false;
     if (rm.GetContextFlags(context) & RM_IS_CLUSTER && rm.RegisterInfoFunc) rm.RegisterInfoFunc(context, print_info);
     int types = RM_ON_GENERIC | RM_ON_HASH | RM_ON_EXPIRED | RM_ON_EVICTED | RM_ON_LOADED;
-    return rm.SubscribeToKeyspaceEvents(context, types, kw_locks_on_key_event) == RM_OK;
+    return rm.SubscribeToKeyspaceEvents(context, types, on_key_event) == RM_OK;
 }
 
 int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
@@ -182,9 +195,11 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
     kw_lease_init(context);
     kw_clients_init();
     kw_channels_init(context);
+    kw_transfer_init(context);
     kw_filter_init();
     kw_script_access_init();
-    kw_step_commands_init(&(kw_step_features){kw_families_block, kw_families_update, kw_queues_admit_call});
+    kw_step_commands_init(&(kw_step_features){kw_families_block, kw_families_hide, kw_move_count_hidden,
+                                              kw_families_update, kw_queues_admit_call});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     if (!kw_handover_init(context, &options)) return RM_ERROR;

@@ -78,7 +78,8 @@ void kw_databases_tick(void) {
 }
 
 /* A primary without a lease reports nothing, so that the scripts run the commands that it rejects. */
-void kw_databases_print_info(rm_info_context *info) {
-    if (!kw_fenced && rm.InfoAddSection(info, "databases") == RM_OK)
-        rm.InfoAddFieldLongLong(info, "used_databases", used | searchable());
+void kw_databases_print_info(rm_info_context *info, long long hidden_keys) {
+    if (kw_fenced || rm.InfoAddSection(info, "databases") != RM_OK) return;
+    if (hidden_keys >= 0) rm.InfoAddFieldLongLong(info, "hidden_keys", hidden_keys);
+    rm.InfoAddFieldLongLong(info, "used_databases", used | searchable());
 }

@@ -23,4 +23,5 @@ void kw_databases_on_loading(void);
 /* Call it periodically. */
 void kw_databases_tick(void);
 /* Adds the section keyway_databases. */
-void kw_databases_print_info(rm_info_context *info);
+/* `hidden_keys` is negative unless a change of the key families may hide some. */
+void kw_databases_print_info(rm_info_context *info, long long hidden_keys);

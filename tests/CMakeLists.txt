@@ -39,7 +39,8 @@ if(KEYWAY_TESTS)
   # The longest ones start first.
   set_tests_properties(unit.disk_scan unit.failover_plan unit.machine unit.script_analysis unit.txn_sim PROPERTIES COST 100)
   foreach(name txn/steps txn/crash_parking txn/hops txn/script_replay txn/loop_prefetch txn/cross_slot_commands txn/cross_slot_copies
-      txn/database_commands txn/key_copies lib/text lib/arena lib/resp lib/slots)
+      txn/database_commands txn/key_copies txn/large_values parts/apply parts/collections parts/read parts/sequences parts/streams
+      lib/text lib/arena lib/resp lib/slots)
     target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/${name}.c)
   endforeach()
 endif()

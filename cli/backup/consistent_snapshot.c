@@ -56,7 +56,7 @@ static bool have_settled_families(struct kw_backup_shards *shards) {
     if (!kw_backup_ask(shards, "KW.FAMILIES 0")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         const redisReply *reply = shards->at[i].reply;
-        if (kw_redis_len(reply) > 1 && !kw_redis_int(kw_redis_at(reply, 1), 0))
+        if (kw_redis_string(kw_redis_at(reply, 2))[0] != '\0')
             return kw_backup_postpone(shards, "the keys of a family are moving");
         if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL)
             return kw_backup_postpone(shards,

@@ -12,8 +12,8 @@
     "1    The command failed, or some slots were not migrated\n"                                                       \
     "130  You pressed Ctrl-C"
 #define FAMILY_MOVE                                                                                                    \
-    "Requires the metadata service and the module. Existing keys move while clients keep running, and only commands "  \
-    "on those keys pause. Without --force, the change is rejected if they would pause for more than two seconds. "     \
+    "Requires the metadata service and the module. Existing keys are copied while clients keep running, and then "     \
+    "pause briefly. Without --force, the change is rejected if they would pause for more than two seconds. "           \
     "See docs/develop/families.md."
 
 const struct kw_cli_help_page kw_cli_help_pages[] = {
@@ -184,7 +184,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "failover offline",
         .summary = "Promote a replica while the metadata service is down",
-        .usage = "REPLICA [options]",
+        .usage = "REPLICA [--username USER] [options]",
         .description = "REPLICA is the HOST:PORT to promote. Writes pause while the replica catches up. "
                        "The metadata service records the new primary when it is back.",
         .examples = "keyway-cli failover offline 10.0.0.14:6379",
@@ -261,7 +261,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "shard add",
         .summary = "Add a shard and migrate slots to it",
         .usage = "HOST:PORT [--replica HOST:PORT ...] [--empty]\n"
-                 "  [--large] [--yes] [options]",
+                 "  [--yes] [options]",
         .description = "Joins the node at HOST:PORT to the cluster as a new primary, adds its replicas, and "
                        "rebalances the slots evenly across all shards. The nodes must be empty and have "
                        "'cluster-enabled yes'.\n\n" MIGRATION,
@@ -272,7 +272,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "shard remove",
         .summary = "Migrate a shard's slots away and remove its nodes",
-        .usage = "NODE [--dry-run] [--large] [--yes] [options]",
+        .usage = "NODE [--dry-run] [--yes] [options]",
         .description = "Migrates the slots of NODE's shard to the other shards, then removes its primary and "
                        "replicas from the cluster and resets them.\n\n" MIGRATION "\n\n" NODE_NAMES,
         .examples = "# Remove the shard that 10.0.0.21:6379 belongs to\n"
@@ -519,9 +519,9 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .summary = "Keep the keys of a job queue in one slot",
         .usage = "LIBRARY PREFIX [--max-pause SECONDS] [options]",
         .description =
-            "Creates the family that Keyway would learn by itself, for a queue that is too large for that or that "
+            "Creates the family that Keyway would learn by itself, for a queue that needs a longer pause or that "
             "'family-learning' excludes. LIBRARY is bullmq (also for Bull), kue, rq or saq. Commands on the "
-            "queue's keys wait while they move. No key is lost, and no name changes for clients.",
+            "queue's keys wait for the last changes. No key is lost, and no name changes for clients.",
         .examples = "# Accept a pause of up to 10 seconds for a BullMQ queue\n"
                     "keyway-cli families learn bullmq bull:mail --max-pause 10",
     },
@@ -547,7 +547,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "families cancel",
         .summary = "Stop a running change of the key families",
-        .description = "Keeps the previous families, and moves back the keys that have already moved.",
+        .description = "Keeps the previous families, and deletes the copies that have been made.",
         .examples = "# Stop a move that takes too long\n"
                     "keyway-cli families cancel",
     },

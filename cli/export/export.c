@@ -81,7 +81,8 @@ static const char *read_families(void) {
     if (meta == NULL) return NULL;
     const redisReply *change = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_CHANGE, NULL);
     if (change == NULL) return meta->error;
-    export.is_moving = kw_starts_with(change->str, change->len, "move ");
+    export.is_moving = change->len > 0 && !kw_starts_with(change->str, change->len, "prepare ");
+    if (export.is_moving) return NULL;
     const redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
     if (lines == NULL) return meta->error;
     struct kw_families *families = kw_families_new(kw_redis_string(lines), why, sizeof(why));
@@ -92,7 +93,7 @@ static const char *read_families(void) {
     return NULL;
 }
 
-/* While keys move, most reads of the queued keys would be rejected. */
+/* While keys move, the streams have them under both names. */
 static bool reload_mapping(struct kw_import_job *job) {
     const char *error = read_families();
     uint32_t mapping = hash_unlearned(export.naming.families);
@@ -118,7 +119,7 @@ static bool have_settled_families(struct kw_import_job *job) {
     bool settled = true;
     for (unsigned i = 0; i < job->count && settled; i++) {
         redisReply *state = kw_cli_link_command(job->sources[i].source, "KW.FAMILIES 0");
-        settled = kw_redis_int(kw_redis_at(state, 1), 1) != 0;
+        settled = kw_redis_string(kw_redis_at(state, 2))[0] == '\0';
         freeReplyObject(state);
     }
     if (!settled) kw_import_show_status(job, "Waiting for a change of the key families to finish.");

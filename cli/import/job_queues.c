@@ -1,6 +1,6 @@
 /*
  * Finds the job queues in the sources, and has Keyway learn them before their keys arrive. Learning a queue later would
- * pause it while its keys move, and is not done automatically for a large one. An import works without the families,
+ * copy its keys once more. An import works without the families,
  * so a refusal is only reported.
  */
 #include "cluster/family_learning/queue_libraries.h"

@@ -251,8 +251,8 @@ static unsigned max_pause_ms = 2000;
 static const struct kw_cli_option options[] = {
     {"force", NULL, "Accept a long pause, and the loss of keys whose names conflict with the family",
      .flag = &kw_cli.force, .actions = ON_CHANGE},
-    {"max-pause", "SECONDS", "Give up, and move the keys back, if they would pause for longer (default: 2)",
-     .duration_ms = &max_pause_ms, .min = 1, .max = CHANGE_TIMEOUT_S * 1000, .actions = ON_LEARN},
+    {"max-pause", "SECONDS", "Give up if the keys would pause for longer (default: 2)", .duration_ms = &max_pause_ms,
+     .min = 1, .max = CHANGE_TIMEOUT_S * 1000, .actions = ON_LEARN},
     {0},
 };
 

@@ -10,141 +10,15 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/error.h"
 #include "cli/connect/attached_cluster.h"
-#include "cli/connect/key_names.h"
-#include "cli/connect/link.h"
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cli/manage/migration_size.h"
 #include "cluster/migration/operation_record.h"
 #include "cluster/migration/slot_set.h"
 #include "cluster/redis_reply.h"
-
-/* ---- Size */
-
-/*
- * Samples the keys of each slot with short, pipelined commands, so the node is never blocked. A migration with more
- * keys than the budget is extrapolated, and a large key outside the sample is missed. The result only affects the
- * display.
- */
-
-enum { LARGE_KEYS_MAX = 16 };
-
-struct large_key {
-    char name[256]; /* the stored name, shortened and escaped for display */
-    unsigned slot;
-    uint64_t bytes; /* 0 in an unused entry */
-};
-
-/* Start with zeros. Sizes are those of MEMORY USAGE. */
-struct migration_size {
-    uint64_t slot_bytes[KW_SLOT_COUNT];
-    struct large_key large_keys[LARGE_KEYS_MAX]; /* largest first */
-    bool measured;
-};
-
-enum {
-    SAMPLED_KEYS = 200000,
-    BATCH_KEYS = 1000, /* sampled per round trip */
-    BATCH_SLOTS_MAX = 128,
-    LARGE_BYTES = 8 * 1024 * 1024,
-    NAME_BYTES = 60,
-    TIMEOUT_MS = 1000,
-};
-
-struct sample {
-    unsigned slot;
-    redisReply *count, *keys; /* owned; NULL after a connection error */
-};
-
-static void add_large_key(struct migration_size *size, const redisReply *key, unsigned slot, uint64_t bytes) {
-    struct large_key *list = size->large_keys;
-    struct kw_str name = {0};
-    size_t at = 0;
-    while (at < LARGE_KEYS_MAX && list[at].bytes >= bytes) at++;
-    if (at == LARGE_KEYS_MAX || kw_namespace_is_internal(key->str, key->len)) return;
-    memmove(list + at + 1, list + at, (LARGE_KEYS_MAX - at - 1) * sizeof(*list));
-    list[at] = (struct large_key){.slot = slot, .bytes = bytes};
-    kw_cli_keys_format(&name, key->str, key->len, NAME_BYTES);
-    (void)snprintf(list[at].name, sizeof(list[at].name), "%s", name.len > 0 ? name.data : "");
-    kw_str_deinit(&name);
-}
-
-/* Reads the sizes of a slot's sample. Its large keys say nothing about the keys that were not sampled. */
-static void read_sizes(struct migration_size *size, redisContext *link, const struct sample *sample) {
-    KW_ASSERT(sample->slot < KW_SLOT_COUNT);
-    uint64_t large_bytes = 0, small_bytes = 0, large = 0, small = 0;
-    KW_REDIS_FOREACH (key, sample->keys) {
-        redisReply *reply = kw_cli_link_reply(link);
-        uint64_t bytes = (uint64_t)kw_redis_int(reply, 0);
-        freeReplyObject(reply);
-        if (bytes >= LARGE_BYTES) {
-            add_large_key(size, key, sample->slot, bytes);
-            large_bytes += bytes;
-            large++;
-        } else {
-            small_bytes += bytes;
-            small++;
-        }
-    }
-    uint64_t count = (uint64_t)kw_redis_int(sample->count, 0);
-    size->slot_bytes[sample->slot] =
-        large_bytes + (small > 0 && count > large ? small_bytes / small * (count - large) : 0);
-}
-
-static void measure_batch(struct migration_size *size, redisContext *link, struct sample *batch, unsigned count,
-                          unsigned keys_per_slot) {
-    KW_ASSERT(count <= BATCH_SLOTS_MAX);
-    for (unsigned i = 0; i < count; i++) {
-        (void)redisAppendCommand(link, "CLUSTER COUNTKEYSINSLOT %u", batch[i].slot);
-        (void)redisAppendCommand(link, "CLUSTER GETKEYSINSLOT %u %u", batch[i].slot, keys_per_slot);
-    }
-    for (unsigned i = 0; i < count; i++) {
-        batch[i].count = kw_cli_link_reply(link);
-        batch[i].keys = kw_cli_link_reply(link);
-    }
-    for (unsigned i = 0; i < count; i++) {
-        KW_REDIS_FOREACH (key, batch[i].keys)
-            (void)redisAppendCommand(link, "MEMORY USAGE %b", key->str, (size_t)key->len);
-    }
-    for (unsigned i = 0; i < count; i++) {
-        read_sizes(size, link, &batch[i]);
-        freeReplyObject(batch[i].count);
-        freeReplyObject(batch[i].keys);
-    }
-}
-
-/*
- * Measures `slots` on the primary at `address`. `total_slots` is the size of the entire migration, which shares a
- * budget of sampled keys. Reports no errors: the slots of a node that is unreachable or denies access stay at 0 bytes.
- */
-static void measure_slots(struct migration_size *size, const char *address, const struct kw_slot_set *slots,
-                          unsigned total_slots) {
-    char error[128];
-    struct sample batch[BATCH_SLOTS_MAX];
-    struct kw_cli_login login = kw_cli_credentials()->cluster;
-    if (kw_cli.login.user != NULL) login.user = kw_cli.login.user;
-    unsigned keys_per_slot = total_slots > SAMPLED_KEYS / BATCH_KEYS ? SAMPLED_KEYS / total_slots : BATCH_KEYS;
-    redisContext *link = kw_cli_link_open_at(&login, address, TIMEOUT_MS, error, sizeof(error));
-    unsigned slot = kw_cli_link_number(link, "DBSIZE", 0) > 0 ? kw_slot_set_next(slots, 0) : KW_SLOT_COUNT;
-    while (slot < KW_SLOT_COUNT && link->err == 0) {
-        unsigned count = 0;
-        for (; slot < KW_SLOT_COUNT && count < BATCH_SLOTS_MAX && count * keys_per_slot < BATCH_KEYS;
-             slot = kw_slot_set_next(slots, slot + 1))
-            batch[count++].slot = slot;
-        measure_batch(size, link, batch, count, keys_per_slot);
-    }
-    redisFree(link);
-}
-
-/* Returns the total of these slots, or of all slots if `slots` is NULL. */
-static uint64_t bytes_of(const struct migration_size *size, const struct kw_slot_set *slots) {
-    uint64_t bytes = 0;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
-        bytes += slots == NULL || kw_slot_set_has(slots, slot) ? size->slot_bytes[slot] : 0;
-    return bytes;
-}
 
 /* ---- Plan */
 
@@ -159,7 +33,7 @@ enum { LIGHT_BYTES = 8 * 1024 * 1024 }; /* with less data, the time of a window 
 struct kw_cli_migration_request kw_cli_migration;
 
 /* Of the migration that is being planned or watched. */
-static struct migration_size size;
+static struct kw_cli_size size;
 
 void kw_cli_migration_add_arg(const char *arg) {
     KW_ASSERT(kw_cli_migration.count < KW_CLI_MIGRATION_ARGS_MAX);
@@ -177,11 +51,17 @@ static unsigned long long field(const char *text, const char *name) {
 
 static const redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
     size_t count = kw_cli_migration.count;
-    if (kw_cli_migration.large) kw_cli_migration_add_arg("LARGE");
+    struct kw_str avoided = {0};
+    kw_slot_set_print(&avoided, &kw_cli_migration.avoided);
+    if (kw_slot_set_count(&kw_cli_migration.avoided) > 0) {
+        kw_cli_migration_add_arg("AVOID");
+        kw_cli_migration_add_arg(avoided.data);
+    }
     if (dry_run) kw_cli_migration_add_arg("DRYRUN");
     const redisReply *reply = kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE,
                                                     kw_cli_migration.argv, NULL, kw_cli_migration.count);
     kw_cli_migration.count = count;
+    kw_str_deinit(&avoided);
     return reply;
 }
 
@@ -197,25 +77,46 @@ static void plan_print(const redisReply *plan) {
 }
 
 /* Measures before the migration starts, because a node does not respond while it sends a large key. */
-static void plan_measure(const redisReply *plan, unsigned total_slots) {
-    char amount[KW_CLI_AMOUNT_SIZE];
-    size = (struct migration_size){.measured = true};
+static void plan_measure(const redisReply *plan) {
+    struct kw_cli_size_source source = {0};
+    struct kw_slot_set others;
+    memset(&others, 0xff, sizeof(others));
+    struct kw_slot_set planned = others;
+    KW_REDIS_FOREACH (leg, plan) source.total_slots += (unsigned)kw_redis_map_int(leg, "slot_count", 0);
     KW_REDIS_FOREACH (leg, plan) {
         struct kw_slot_set slots = {0};
         const char *ranges = kw_redis_map_string(leg, "slots");
-        if (kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges)) != NULL)
-            measure_slots(&size, kw_redis_map_string(leg, "from"), &slots, total_slots);
+        if (kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges)) == NULL) continue;
+        source.address = kw_redis_map_string(leg, "from");
+        source.method = kw_redis_map_string(leg, "method");
+        source.large_key_bytes = (uint64_t)kw_redis_map_int(leg, "large_key_bytes", 0);
+        kw_cli_size_measure(&size, &source, slots);
+        kw_slot_set_subtract(&others, &slots);
     }
-    uint64_t bytes = bytes_of(&size, NULL);
-    if (bytes == 0) return;
-    (void)printf("These slots hold about %s", kw_cli_amount_bytes(amount, bytes));
-    if (size.large_keys[0].bytes > 0)
-        (void)printf(", including the large key '%s' (%s)", size.large_keys[0].name,
-                     kw_cli_amount_bytes(amount, size.large_keys[0].bytes));
-    (void)puts(".");
-    if (size.large_keys[0].bytes > 0)
-        (void)puts(
-            "Without atomic migration, commands such as SPOP and LREM make a large key's writers wait for its copy.");
+    kw_slot_set_subtract(&planned, &others);
+    kw_cli_size_keep(&size, &planned);
+}
+
+/* Returns the measured plan, or NULL. Plans again while the sources turn out to have more slots to avoid. */
+static const redisReply *plan_choose(struct kw_cli_meta_link *link) {
+    enum { ROUNDS_MAX = 8 };
+    for (unsigned round = 1;; round++) {
+        const redisReply *plan = submit(link, true);
+        if (plan == NULL) return NULL;
+        plan_measure(plan);
+        if (round == ROUNDS_MAX || kw_slot_set_count(&size.disruptive) == kw_slot_set_count(&kw_cli_migration.avoided))
+            return plan;
+        kw_cli_migration.avoided = size.disruptive;
+    }
+}
+
+static void plan_report_hold(const redisReply *plan) {
+    KW_REDIS_FOREACH (leg, plan) {
+        const char *hold = kw_redis_map_string(leg, "hold");
+        if (hold[0] == '\0') continue;
+        kw_report_progress("The migration will wait, because %s.", hold);
+        return;
+    }
 }
 
 /* Prompts for confirmation, but only on a terminal. */
@@ -243,12 +144,12 @@ struct progress {
     unsigned slots; /* that were left at the start */
     uint64_t bytes; /* the same, or 0 if unknown */
     unsigned done_slots;
-    uint64_t done_bytes, done_ms;   /* `done_ms`: how long they took */
-    uint64_t light_slots, light_ms; /* the part of those that had little data */
-    bool has_large_key;             /* one has been migrating since `done_ms` */
-    bool named[LARGE_KEYS_MAX];     /* the large keys that were announced */
-    unsigned long long last_count;  /* migrated slots plus keys, at the last poll */
-    uint64_t advanced_ms;           /* when that number last changed */
+    uint64_t done_bytes, done_ms;      /* `done_ms`: how long they took */
+    uint64_t light_slots, light_ms;    /* the part of those that had little data */
+    bool has_large_key;                /* one has been migrating since `done_ms` */
+    bool named[KW_CLI_LARGE_KEYS_MAX]; /* the large keys that were announced */
+    unsigned long long last_count;     /* migrated slots plus keys, at the last poll */
+    uint64_t advanced_ms;              /* when that number last changed */
 };
 
 static unsigned long long slots_of(const char *text) {
@@ -287,12 +188,12 @@ void kw_cli_migration_describe(struct kw_str *out, const char *text) {
 static void running_measure(struct kw_cli_meta_link *link, const struct kw_migration_op *op) {
     struct kw_cli_cluster cluster = {
         .nodes = kw_cli_meta_keep(link, kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL))};
-    size = (struct migration_size){.measured = true};
     for (unsigned i = 0; i < op->transfer_count; i++) {
         const redisReply *source =
             kw_cli_cluster_primary(&cluster, kw_cli_cluster_by_id(&cluster, op->transfers[i].from));
-        measure_slots(&size, kw_redis_map_string(source, "address"), &op->transfers[i].slots,
-                      op->total - op->moved - op->skipped);
+        struct kw_cli_size_source from = {kw_redis_map_string(source, "address"),
+                                          .total_slots = op->total - op->moved - op->skipped};
+        kw_cli_size_measure(&size, &from, op->transfers[i].slots);
     }
     kw_cli_cluster_deinit(&cluster);
 }
@@ -302,11 +203,11 @@ static void progress_update(struct progress *progress, const struct kw_migration
     uint64_t bytes = 0;
     for (unsigned i = 0; i < op->transfer_count; i++) {
         slots += kw_slot_set_count(&op->transfers[i].slots);
-        bytes += bytes_of(&size, &op->transfers[i].slots);
+        bytes += kw_cli_size_bytes(&size, &op->transfers[i].slots);
     }
     if (progress->slots == 0) {
         progress->slots = slots;
-        progress->bytes = bytes_of(&size, NULL);
+        progress->bytes = kw_cli_size_bytes(&size, NULL);
     }
     if (slots + progress->done_slots >= progress->slots || bytes > progress->bytes) return;
     uint64_t elapsed_ms = kw_clock_ms() - progress->begun_ms;
@@ -323,8 +224,8 @@ static void progress_update(struct progress *progress, const struct kw_migration
 /* The nodes report nothing until a window is complete, so a large key looks like a stall. */
 static void large_keys_print(struct progress *progress, const struct kw_migration_op *op, bool terminal) {
     char amount[KW_CLI_AMOUNT_SIZE];
-    for (size_t i = 0; i < LARGE_KEYS_MAX && size.large_keys[i].bytes > 0; i++) {
-        const struct large_key *key = &size.large_keys[i];
+    for (size_t i = 0; i < KW_CLI_LARGE_KEYS_MAX && size.large_keys[i].bytes > 0; i++) {
+        const struct kw_cli_large_key *key = &size.large_keys[i];
         bool moving = kw_slot_set_has(&op->window, key->slot);
         for (unsigned t = 0; t < op->transfer_count; t++)
             moving = moving || kw_slot_set_has(&op->transfers[t].window, key->slot);
@@ -377,7 +278,7 @@ static void progress_show(struct kw_cli_meta_link *link, struct progress *progre
     kw_str_printf(&record, "move %s %.*s", strstr(text, " window=") != NULL ? "open" : "ready",
                   (int)(waits != NULL ? (size_t)(waits - text) : strlen(text)), text);
     if (kw_migration_op_parse(&op, record.data, record.len)) {
-        if (!size.measured) running_measure(link, &op);
+        if (kw_slot_set_count(&size.measured) == 0) running_measure(link, &op);
         progress_update(progress, &op);
         large_keys_print(progress, &op, terminal);
     }
@@ -422,11 +323,12 @@ static int report_outcome(struct kw_cli_meta_link *link, bool json) {
     return left > 0 ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
-/* Returns true if the migration has made no progress for too long. A pause does not count. */
+/* Returns true if the migration has made no progress for too long. A pause or a long copy does not count. */
 static bool is_stuck(struct progress *progress, const char *text) {
     unsigned long long count = slots_of(text) + keys_of(text);
     bool failing = field(text, "failing") != 0;
-    if (count != progress->last_count || (!failing && strstr(text, " paused=yes") != NULL))
+    bool is_copying = strstr(text, " window=") != NULL && strstr(text, " waits=") == NULL;
+    if (count != progress->last_count || is_copying || (!failing && strstr(text, " paused=yes") != NULL))
         progress->advanced_ms = kw_clock_ms();
     progress->last_count = count;
     return kw_clock_ms() - progress->advanced_ms >= (failing ? FAILING_LIMIT_MS : STALL_LIMIT_MS);
@@ -473,7 +375,9 @@ int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json) {
     if (ops == NULL) return KW_EXIT_FAILED;
     if (running_text(ops)[0] == '\0') return KW_EXIT_OK;
     kw_report_progress("A slot migration is already running. Waiting for it to finish.");
-    return follow_progress(link, json);
+    int code = follow_progress(link, json);
+    kw_cli_size_keep(&size, &(struct kw_slot_set){0});
+    return code;
 }
 
 /* ---- Running a migration */
@@ -486,9 +390,38 @@ int kw_cli_migration_report_none(const struct kw_cli_context *cli) {
     return KW_EXIT_OK;
 }
 
+bool kw_cli_migration_avoids_more(struct kw_cli_meta_link *link) {
+    unsigned before = kw_slot_set_count(&kw_cli_migration.avoided);
+    return plan_choose(link) != NULL && kw_slot_set_count(&kw_cli_migration.avoided) > before;
+}
+
+/* Returns false after a failure that may pass. After any other, the queues migrate with their slot. */
+static bool relocate_queues(struct kw_cli_meta_link *link, const redisReply *leg) {
+    enum { RELOCATE_MS = 3600 * 1000 };
+    struct kw_slot_set slots = {0};
+    const char *ranges = kw_redis_map_string(leg, "slots"), *target = kw_redis_map_string(leg, "to");
+    (void)kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges));
+    for (unsigned slot = 0; (slot = kw_slot_set_next(&slots, slot)) < KW_SLOT_COUNT; slot++) {
+        char number[8];
+        if (!size.slots[slot].has_queue) continue;
+        (void)snprintf(number, sizeof(number), "%u", slot);
+        kw_report_progress("Moving the job queues of slot %u to %s. They keep running.", slot, target);
+        link->block_ms = RELOCATE_MS;
+        const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ONCE, "FAMILY", "RELOCATE", number, target, NULL);
+        link->block_ms = 0;
+        if (reply != NULL)
+            size.slots[slot] = (struct kw_cli_slot_size){0};
+        else if (link->code == KW_EINDOUBT || strstr(link->error, "Try again") != NULL)
+            return false;
+        else
+            kw_report_progress("They will migrate with their slot instead: %s", link->error);
+    }
+    return true;
+}
+
 int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
     KW_ASSERT(kw_cli_migration.count > 0);
-    const redisReply *plan = submit(link, true);
+    const redisReply *plan = plan_choose(link);
     if (plan == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     size_t legs = kw_redis_len(plan);
     long long slots = 0;
@@ -497,11 +430,18 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
         kw_cli_json_print(kw_cli_json_maps(plan));
     else if (legs > 0 && !cli->json)
         plan_print(plan);
-    if (!cli->json) plan_measure(plan, (unsigned)slots);
+    if (!cli->json) {
+        kw_cli_size_report(&size);
+        plan_report_hold(plan);
+    }
     if (legs == 0) return kw_cli_migration_report_none(cli);
     if (!cli->dry_run && !plan_is_accepted(cli)) return KW_EXIT_FAILED;
     if (!kw_cli_change("migrate %lld slot%s", slots, KW_CLI_PLURAL(slots))) return KW_EXIT_OK;
-    if (submit(link, false) == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
+    redisReply *kept = kw_cli_meta_keep(link, plan);
+    bool is_ready = true;
+    KW_REDIS_FOREACH (leg, kept) is_ready = is_ready && relocate_queues(link, leg);
+    freeReplyObject(kept);
+    if (!is_ready || submit(link, false) == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     if (!cli->json)
         (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
                      "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");

@@ -4,29 +4,24 @@
 #include "base/str.h"
 #include "cli/command/command.h"
 #include "cli/connect/meta_link.h"
-#include "cluster/slot.h"
+#include "cluster/migration/slot_set.h"
 
 /* Enough for any plan, because a transfer takes six arguments and has at least one slot. */
-enum { KW_CLI_MIGRATION_ARGS_MAX = 6 * KW_SLOT_COUNT + 3 };
+enum { KW_CLI_MIGRATION_ARGS_MAX = 6 * KW_SLOT_COUNT + 4 };
 
 /* A migration request: the borrowed arguments after KEYWAY, and its options. */
 struct kw_cli_migration_request {
     const char *argv[KW_CLI_MIGRATION_ARGS_MAX];
     size_t count;
-    bool large;    /* include keys that block a node for a long time */
-    bool no_watch; /* do not wait for the migration to finish */
+    struct kw_slot_set avoided; /* slots whose migration clients would notice, as far as they are known */
+    bool no_watch;              /* do not wait for the migration to finish */
 };
 
 /* The request that this process builds. The options below are bound to it. */
 extern struct kw_cli_migration_request kw_cli_migration;
 
-#define KW_CLI_LARGE_OPTION(mask)                                                                                      \
-    KW_CLI_OPTION("large", NULL,                                                                                       \
-                  "Also migrate slots that may delay clients: those with a large numbered database, or a large key "   \
-                  "that cannot be copied in parts",                                                                    \
-                  .flag = &kw_cli_migration.large, .actions = (mask))
 #define KW_CLI_MIGRATION_OPTIONS                                                                                       \
-    KW_CLI_LARGE_OPTION(0), KW_CLI_YES_OPTION(0),                                                                      \
+    KW_CLI_YES_OPTION(0),                                                                                              \
         KW_CLI_OPTION("no-watch", NULL, "Exit as soon as the migration has started",                                   \
                       .flag = &kw_cli_migration.no_watch),                                                             \
         KW_CLI_OPTION("json", NULL, "Print output as JSON, and skip the confirmation prompt", .flag = &kw_cli.json)
@@ -37,6 +32,9 @@ extern struct kw_cli_migration_request kw_cli_migration;
 
 /* Appends a borrowed argument to the request. */
 void kw_cli_migration_add_arg(const char *arg);
+
+/* Measures the slots of the request. Returns true if that has added some to `avoided`. */
+bool kw_cli_migration_avoids_more(struct kw_cli_meta_link *link);
 
 /* Prints the plan, starts the migration and waits for it. Reports errors, and returns an enum kw_exit. */
 int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli);

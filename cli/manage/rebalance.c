@@ -301,7 +301,8 @@ static void shares_print(const struct plan *plan, const struct kw_cli_cluster *c
     (void)puts("");
 }
 
-static int plan_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, const struct plan *plan) {
+/* Builds the request, which borrows from the returned array. Pass that to request_free(). */
+static struct kw_str *request_new(const struct plan *plan) {
     KW_ASSERT(plan->op.transfer_count > 0);
     const struct kw_migration_op *op = &plan->op;
     struct kw_str *ranges = kw_calloc(op->transfer_count + 1, sizeof(*ranges));
@@ -312,25 +313,41 @@ static int plan_run(struct kw_cli_meta_link *link, const struct kw_cli_context *
         const char *args[] = {"SLOTS", ranges[i].data, "FROM", op->transfers[i].from, "TO", op->transfers[i].to};
         for (size_t w = 0; w < KW_ARRAY_LEN(args); w++) kw_cli_migration_add_arg(args[w]);
     }
-    int code = kw_cli_migration_run(link, cli);
-    for (unsigned i = 0; i < op->transfer_count; i++) kw_str_deinit(&ranges[i]);
+    return ranges;
+}
+
+static void request_free(struct kw_str *ranges) {
+    for (struct kw_str *range = ranges; range->data != NULL; range++) kw_str_deinit(range);
     kw_free(ranges);
+}
+
+static int plan_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, const struct plan *plan) {
+    struct kw_str *ranges = request_new(plan);
+    int code = kw_cli_migration_run(link, cli);
+    request_free(ranges);
     return code;
 }
 
-/* Plans the next migration. Returns false if the shards are balanced. */
-static bool plan_next(struct plan *plan) {
+/* Plans the next migration, and again if it has slots to avoid. Returns false if the shards are balanced. */
+static bool plan_next(struct kw_cli_meta_link *link, struct plan *plan) {
     kw_rebalance_apply(plan->shards, plan->count, &plan->op);
-    kw_migration_op_deinit(&plan->op);
-    kw_rebalance_costs(&plan->op, plan->shards, plan->count, &plan->costs, costs_table[request.by].percent);
-    return plan->op.transfer_count > 0;
+    for (bool again = true; again;) {
+        for (unsigned i = 0; i < plan->count; i++) plan->shards[i].avoided = kw_cli_migration.avoided;
+        kw_migration_op_deinit(&plan->op);
+        kw_rebalance_costs(&plan->op, plan->shards, plan->count, &plan->costs, costs_table[request.by].percent);
+        if (plan->op.transfer_count == 0) return false;
+        struct kw_str *ranges = request_new(plan);
+        again = kw_cli_migration_avoids_more(link);
+        request_free(ranges);
+    }
+    return true;
 }
 
 static int run_migrations(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, struct plan *plan) {
-    for (bool due = plan_next(plan);;) {
+    for (bool due = plan_next(link, plan);;) {
         if (!cli->json) shares_print(plan, &cli->cluster, costs_table[request.by].title);
         int code = due ? plan_run(link, cli, plan) : kw_cli_migration_report_none(cli);
-        if (code != KW_EXIT_OK || !plan_next(plan)) return code;
+        if (code != KW_EXIT_OK || !plan_next(link, plan)) return code;
         if (cli->json || cli->dry_run || kw_cli_migration.no_watch) {
             kw_report_progress("Another migration must follow this one, because a shard cannot send and receive "
                                "slots at once. Without --dry-run, --no-watch and --json, the command runs them all.");

@@ -38,7 +38,6 @@ static const struct kw_cli_option options_table[] = {
     {"replica", "HOST:PORT", "Add this empty node as a replica of the new shard. Can be repeated up to 8 times.",
      .parse = add_replica, .server = KW_CLI_SERVER_NODE, .actions = ON_ADD},
     {"empty", NULL, "Add the shard without migrating slots to it", .flag = &request.empty, .actions = ON_ADD},
-    KW_CLI_LARGE_OPTION(ON_ADD | ON_REMOVE),
     KW_CLI_YES_OPTION(ON_ADD | ON_REMOVE),
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,

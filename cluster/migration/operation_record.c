@@ -148,7 +148,6 @@ void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op)
                   op->skipped, op->keys);
     if (op->cancelled) kw_str_append_text(out, " cancelled=yes");
     if (op->paused) kw_str_append_text(out, " paused=yes");
-    if (op->large) kw_str_append_text(out, " large=yes");
     if (op->reason) kw_str_printf(out, " auto=%u", (unsigned)op->reason);
     if (op->fallback) kw_str_printf(out, " fallback=%u", (unsigned)op->fallback);
     if (op->id && op->transfer_count) kw_str_printf(out, " id=%u", (unsigned)op->id);
@@ -210,7 +209,6 @@ static bool parse_field(struct kw_migration_op *op, struct kw_arg field) {
     if (kw_arg_equals(name, "left")) op->skipped = (unsigned)number;
     if (kw_arg_equals(name, "cancelled")) op->cancelled = true;
     if (kw_arg_equals(name, "paused")) op->paused = true;
-    if (kw_arg_equals(name, "large")) op->large = true;
     if (kw_arg_equals(name, "auto") && kw_migration_reason_text(number)) op->reason = (enum kw_migration_reason)number;
     if (kw_arg_equals(name, "fallback") && kw_migration_fallback_text(number))
         op->fallback = (enum kw_migration_fallback)number;

@@ -28,7 +28,8 @@ enum kw_migration_step {
 enum {
     KW_MIGRATION_WHY_SIZE = 256,
     KW_MIGRATION_SPARE_SIZE = 40,
-    KW_MIGRATION_SOURCES_MAX = 8, /* transfers that may have a window at once */
+    KW_MIGRATION_BYTES_PER_MS = 25 * 1024, /* the speed of MIGRATE, with compression and two writes */
+    KW_MIGRATION_SOURCES_MAX = 8,          /* transfers that may have a window at once */
 };
 
 /* Why a migration started. The values are stored. */
@@ -71,7 +72,6 @@ struct kw_migration_op {
     enum kw_migration_fallback fallback; /* of the first window that had one */
     bool cancelled;                      /* stop after the current window */
     bool paused;                         /* start no new window until resumed */
-    bool large;                          /* also move large databases, and large keys that cannot be divided */
     unsigned total, moved, skipped;      /* slots: total, migrated and skipped */
     unsigned long long keys;             /* keys moved */
     struct kw_slot_set window;

@@ -19,9 +19,12 @@ static bool has_database(unsigned slot) {
     return false;
 }
 
-/*
- * Transfers the highest slots of `left`. Slots of numbered databases go last, because migration affects their scripts.
- */
+/* Slots of numbered databases go last too, because migration affects their scripts. */
+static bool goes_last(const struct kw_rebalance_shard *shard, unsigned slot) {
+    return has_database(slot) || kw_slot_set_has(&shard->avoided, slot);
+}
+
+/* Transfers the highest slots of `left`. */
 static void add_transfer(struct kw_migration_op *op, const struct kw_rebalance_shard *from, const char *to,
                          struct kw_slot_set *left, unsigned slots) {
     if (slots == 0) return;
@@ -29,9 +32,7 @@ static void add_transfer(struct kw_migration_op *op, const struct kw_rebalance_s
     op->total += slots;
     for (int round = 0; round < 2; round++) {
         for (unsigned slot = KW_SLOT_COUNT; slots > 0 && slot-- > 0;) {
-            if (!kw_slot_set_has(left, slot) ||
-                (round == 0 && (has_database(slot) || kw_slot_set_has(&from->colocated, slot))))
-                continue;
+            if (!kw_slot_set_has(left, slot) || (round == 0 && goes_last(from, slot))) continue;
             kw_slot_set_remove(left, slot);
             kw_slot_set_add(&transfer->slots, slot);
             slots--;
@@ -167,7 +168,7 @@ struct balance {
     struct role *roles;       /* owned */
     uint64_t hot_cost;        /* a slot that costs more is hot */
     int owner[KW_SLOT_COUNT]; /* a shard's index, or NONE if the slot is unassigned or already in the plan */
-    int next[KW_SLOT_COUNT];  /* lists each shard's slots, highest first, and those of numbered databases last */
+    int next[KW_SLOT_COUNT];  /* lists each shard's slots, highest first, except for goes_last() */
 };
 
 /* Returns how far chance can take a sampled cost from `expected`. The number of samples has a Poisson distribution. */
@@ -298,7 +299,7 @@ static void transfer_cold_slot(struct balance *balance, int slot, int to) {
     do {
         transfer_slot(balance, slot++, to);
     } while (balance->costs->sample && slot < KW_SLOT_COUNT && balance->owner[slot] == from &&
-             balance->costs->slots[slot] == 0 && !has_database((unsigned)slot));
+             balance->costs->slots[slot] == 0 && !goes_last(&balance->shards[from], (unsigned)slot));
 }
 
 /*
@@ -340,7 +341,7 @@ static uint64_t index_slots(struct balance *balance) {
         balance->roles[i].first = NONE;
         for (int round = 0; round < 2; round++) {
             for (unsigned slot = 0; (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {
-                if (has_database(slot) != (round == 0)) continue;
+                if (goes_last(&balance->shards[i], slot) != (round == 0)) continue;
                 balance->owner[slot] = i;
                 balance->next[slot] = balance->roles[i].first;
                 balance->roles[i].first = (int)slot;

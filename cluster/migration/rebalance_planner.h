@@ -10,10 +10,10 @@
 struct kw_rebalance_shard {
     const char *id; /* ID of its primary; borrowed */
     struct kw_slot_set slots;
-    unsigned count;               /* number of `slots` */
-    unsigned weight;              /* relative share in thousandths; 0 means 1000 */
-    struct kw_slot_set colocated; /* co-located slots, which are migrated last */
-    bool draining;                /* drain all of its slots */
+    unsigned count;             /* number of `slots` */
+    unsigned weight;            /* relative share in thousandths; 0 means 1000 */
+    struct kw_slot_set avoided; /* slots to migrate last, such as co-located ones */
+    bool draining;              /* drain all of its slots */
 };
 
 enum { KW_WEIGHT_MAX = 1000 * 1000 };

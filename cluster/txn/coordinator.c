@@ -60,6 +60,7 @@ static void check_invariants(const void *object) {
         KW_ASSERT(!txn->recovering && !attempt->committed);
     if (phase & (PHASE(HOPPING) | PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(INSPECTING)))
         KW_ASSERT(txn->program.needs_hops);
+    if (phase & PHASE(COPYING)) KW_ASSERT(txn->hops.copy);
     if (phase & PHASE(LOCKING)) KW_ASSERT(attempt->can_lock);
     if (phase & PHASE(RELEASING_HOME)) KW_ASSERT(attempt->committed);
     if (phase & PHASE(PURGING)) KW_ASSERT(txn->recovering && !attempt->committed);
@@ -73,10 +74,12 @@ static const struct kw_sm txn_sm = {
     .next[KW_PHASE_CHECKING_READS] = PHASE(CHECKING_CLIENT) | RELEASE,
     .next[KW_PHASE_LOCKING] = PHASE(CHECKING_CLIENT) | PHASE(BEGINNING) | RELEASE,
     .next[KW_PHASE_CHECKING_CLIENT] = PHASE(BEGINNING) | RELEASE,
-    .next[KW_PHASE_BEGINNING] = PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
+    .next[KW_PHASE_BEGINNING] =
+        PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(COPYING) | PHASE(ACQUIRING) | RELEASE,
     .next[KW_PHASE_RESOLVING] = PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(PURGING) | RELEASE,
     .next[KW_PHASE_APPLYING] = PHASE(APPLYING) | PHASE(PARKING) | RELEASE,
-    .next[KW_PHASE_HOPPING] = PHASE(HOPPING) | PHASE(ACQUIRING) | PHASE(PARKING) | RELEASE,
+    .next[KW_PHASE_HOPPING] = PHASE(HOPPING) | PHASE(COPYING) | PHASE(ACQUIRING) | PHASE(PARKING) | RELEASE,
+    .next[KW_PHASE_COPYING] = PHASE(COPYING) | PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
     .next[KW_PHASE_ACQUIRING] = PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(HOPPING) | RELEASE,
     .next[KW_PHASE_CONFIRMING] = PHASE(CONFIRMING) | PHASE(INSPECTING) | PHASE(HOPPING) | RELEASE,
     .next[KW_PHASE_INSPECTING] = PHASE(INSPECTING) | PHASE(ACQUIRING) | PHASE(HOPPING) | RELEASE,
@@ -132,7 +135,18 @@ static bool prefers_reading(const struct kw_txn *txn) {
 void kw_txn_rewind_hops(struct kw_txn_hops *hops) {
     hops->cursor = hops->segment_count = hops->revisits = hops->count = 0;
     hops->at_home = true;
+    hops->written_keys = 0;
     kw_str_clear(&hops->segments);
+}
+
+void kw_txn_drop_copy(struct kw_txn *txn) {
+    struct kw_txn_copy *copy = txn->hops.copy;
+    if (!copy) return;
+    struct kw_str *strings[] = {&copy->source, &copy->copy,   &copy->from,    &copy->to,
+                                &copy->part,   &copy->stored, &copy->next_to, &copy->next_part};
+    for (size_t i = 0; i < KW_ARRAY_LEN(strings); i++) kw_str_deinit(strings[i]);
+    kw_free(copy);
+    txn->hops.copy = NULL;
 }
 
 static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
@@ -390,6 +404,10 @@ static void continue_hops(struct kw_txn *txn, const struct kw_txn_time *time) {
         release(txn, true);
         return;
     }
+    if (txn->hops.copy) {
+        advance(txn, KW_PHASE_COPYING);
+        return;
+    }
     const struct kw_txn_key *key =
         txn->hops.at_home ? NULL
                           : kw_txn_program_find_key(
@@ -457,6 +475,31 @@ static void end_hopping(struct kw_txn *txn, const struct kw_txn_time *time) {
     } else if (succeeded(txn, time)) {
         continue_hops(txn, time);
     }
+}
+
+static void swap(struct kw_str *a, struct kw_str *b) {
+    struct kw_str first = *a;
+    *a = *b;
+    *b = first;
+}
+
+/* After a failover, or next to another coordinator, the copy can be at another cursor. Reading continues there. */
+static void end_copying(struct kw_txn *txn, const struct kw_txn_time *time) {
+    struct kw_txn_copy *copy = txn->hops.copy;
+    if (!succeeded(txn, time)) return;
+    const struct kw_arg stored = {copy->stored.data, copy->stored.len}, expected = {copy->to.data, copy->to.len};
+    if (copy->has_part && kw_txn_cursor_has_ended(&copy->stored)) {
+        kw_txn_drop_copy(txn);
+    } else if (copy->has_part && !kw_arg_same(stored, expected)) {
+        swap(&copy->to, &copy->stored);
+        copy->has_part = false;
+    } else {
+        swap(&copy->from, &copy->to);
+        swap(&copy->to, &copy->next_to);
+        swap(&copy->part, &copy->next_part);
+        copy->has_part = true;
+    }
+    continue_hops(txn, time);
 }
 
 static void end_acquiring(struct kw_txn *txn, const struct kw_txn_time *time) {
@@ -546,6 +589,7 @@ static void end_phase(struct kw_txn *txn, const struct kw_txn_time *time, bool h
         release(txn, false);
         break;
     case KW_PHASE_HOPPING: end_hopping(txn, time); break;
+    case KW_PHASE_COPYING: end_copying(txn, time); break;
     case KW_PHASE_ACQUIRING: end_acquiring(txn, time); break;
     case KW_PHASE_CONFIRMING: end_confirming(txn, time); break;
     case KW_PHASE_INSPECTING: end_inspecting(txn, had_step); break;
@@ -617,6 +661,7 @@ void kw_txn_free(struct kw_txn *txn) {
         kw_txn_step_free(step);
     }
     kw_txn_program_deinit(&txn->program);
+    kw_txn_drop_copy(txn);
     kw_str_deinit(&txn->detail);
     kw_str_deinit(&txn->last_error);
     kw_str_deinit(&txn->reply_bytes);

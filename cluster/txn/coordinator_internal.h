@@ -25,6 +25,7 @@ enum kw_txn_phase {
     KW_PHASE_RESOLVING,  /* determines whether BEGIN ran */
     KW_PHASE_APPLYING,   /* applies the other shards' parts of a batch */
     KW_PHASE_HOPPING,    /* runs one hop */
+    KW_PHASE_COPYING,    /* writes one part of a large value, and reads the next */
     KW_PHASE_ACQUIRING,  /* locks an undeclared key */
     KW_PHASE_CONFIRMING, /* confirms that the transaction is still running */
     KW_PHASE_INSPECTING, /* finds what that key's holder is waiting for */
@@ -96,13 +97,28 @@ struct kw_txn_hops {
     struct kw_str entry_key; /* owned; where the next hop starts, unless `at_home` */
     struct kw_str copies;    /* owned; the bulk strings that its locks have returned for the first hop */
     size_t copies_count;
+    struct kw_txn_copy *copy; /* owned; NULL unless the next hop waits for one */
     char nonce[KW_TXN_ID_SIZE];
-    unsigned failures; /* of the next hop, in case its node loses the count along with its data */
+    uint64_t written_keys; /* a Bloom filter that the nodes keep */
+    unsigned failures;     /* of the next hop, in case its node loses the count along with its data */
     bool at_home, has_written, acquired, deadlocked;
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
     bool takes_lock;       /* the next hop locks `entry_key` itself, without ACQUIRING and CONFIRMING */
     bool was_lost;         /* such a hop may still reach its node */
 };
+
+/* The copy of a large value that the next hop needs (module/txn/large_values.c). All strings are owned. */
+struct kw_txn_copy {
+    struct kw_str source, copy;   /* their names */
+    struct kw_str from, to, part; /* the part to write, and its cursors. The next read starts at `to`. */
+    bool has_part;
+    struct kw_str stored, next_to, next_part; /* the replies in this phase */
+};
+
+/* Returns true for the last cursor of a copy. */
+static inline bool kw_txn_cursor_has_ended(const struct kw_str *cursor) {
+    return cursor->len > 0 && cursor->data[0] != ',';
+}
 
 /* Conflicts, and deadlock detection while the transaction waits for an undeclared key. */
 struct kw_txn_wait {
@@ -201,6 +217,9 @@ struct kw_txn *kw_txn_create(struct kw_txn_program *program, const struct kw_txn
 void kw_txn_enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us);
 
 void kw_txn_rewind_hops(struct kw_txn_hops *hops);
+
+/* Frees txn->hops.copy, if there is one. */
+void kw_txn_drop_copy(struct kw_txn *txn);
 
 /* Continues from the transaction record alone, without the reply to BEGIN. */
 void kw_txn_continue_from_record(struct kw_txn *txn, const struct kw_txn_time *time);

@@ -148,12 +148,18 @@ static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
     }
 }
 
+static void take_text(struct kw_str *str, struct kw_resp_reader *reader) {
+    struct kw_arg text = kw_resp_take_string(reader);
+    set_text(str, &text);
+}
+
 /* Reads the fields of reply_with_result() in module/txn/hops.c. */
 static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
-    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4 };
+    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4, COPIES = 8, FLAG_BITS = 4 };
     struct kw_resp_reader *reader = &parts->fields;
     long long flags = kw_resp_take_integer(reader);
     txn->hops.has_written = flags & WROTE;
+    txn->hops.written_keys = (uint64_t)flags >> FLAG_BITS;
     txn->hops.acquired = flags & HOLDS_WANTED_KEY;
     size_t finished = kw_resp_take_array(reader);
     reader->failed |= finished > txn->program.command_count - txn->hops.cursor;
@@ -176,6 +182,12 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
         txn->summary.left_home = txn->hops.cursor < txn->program.command_count;
     }
     if (flags & DEFERS) take_deferred(txn, reader);
+    kw_txn_drop_copy(txn);
+    if (flags & COPIES && kw_resp_take_array(reader) == 2) {
+        txn->hops.copy = kw_calloc(1, sizeof(*txn->hops.copy));
+        take_text(&txn->hops.copy->source, reader);
+        take_text(&txn->hops.copy->copy, reader);
+    }
     txn->hops.at_home = kw_resp_peek(reader) != '$';
     for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
         struct kw_arg key = kw_resp_take_string(reader);
@@ -225,6 +237,10 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
     case KW_PHASE_APPLYING:
         take_batch_replies(txn, step, parts);
         mark_step_slots(txn, step, false);
+        break;
+    case KW_PHASE_COPYING:
+        take_text(step->call.read_only ? &txn->hops.copy->next_to : &txn->hops.copy->stored, reader);
+        if (step->call.read_only) take_text(&txn->hops.copy->next_part, reader);
         break;
     case KW_PHASE_ACQUIRING:
         text = kw_resp_take_string(reader);

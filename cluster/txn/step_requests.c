@@ -30,6 +30,7 @@ struct header {
     const struct kw_txn *repeated; /* NULL unless the step has that flag */
     const struct kw_txn *copying;  /* likewise for `copies` */
     struct kw_arg prefetch_prefix;
+    uint64_t written_keys;
 };
 
 /* ---- Tokens */
@@ -193,6 +194,7 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     size_t slot_count = step->slots.len / sizeof(uint16_t);
     set_flag(header, "repeated", header->repeated);
     set_flag(header, "limits_prefetch", header->prefetch_prefix.len > 0);
+    set_flag(header, "lists_writes", header->written_keys);
     set_flag(header, "copies", header->copying);
     put_text(step, header->step);
     put_text(step, header->id);
@@ -211,6 +213,7 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
         put_number(step, header->repeated->hops.failures);
     }
     if (header->prefetch_prefix.len > 0) put_bytes(step, header->prefetch_prefix.data, header->prefetch_prefix.len);
+    if (header->written_keys) put_number(step, header->written_keys);
     if (header->copying) put_list(step, &header->copying->hops.copies, header->copying->hops.copies_count);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
@@ -530,6 +533,7 @@ static void plan_hop(struct kw_txn *txn) {
     txn->hops.window_end = window_end(txn);
     if (!txn->hops.at_home) add_key(&header, txn->hops.entry_key.data, txn->hops.entry_key.len);
     if (!txn->hops.locked_on_demand) each_locked_slot(txn, add_slot_to_first_step);
+    header.written_keys = txn->hops.written_keys;
     set_flag(&header, "distributed", true);
     set_flag(&header, "at_home", txn->hops.at_home);
     set_flag(&header, "has_written", txn->hops.has_written);
@@ -543,6 +547,30 @@ static void plan_hop(struct kw_txn *txn) {
     put_hop(txn, step);
     step->call.replicate = true;
     step->call.needs_barrier = txn->hops.count == 0; /* this only fetches a result */
+}
+
+static struct kw_txn_step *add_part_step(struct kw_txn *txn, const char *name, const struct kw_str *key,
+                                         const struct kw_str *cursor) {
+    struct kw_txn_step *step = new_step(txn, kw_slot_of_key(key->data, key->len));
+    struct header header = new_header(txn, name);
+    header.written_keys = txn->hops.written_keys;
+    add_key(&header, key->data, key->len);
+    put_header(step, &header, txn->program.resp);
+    put_bytes(step, cursor->data, cursor->len);
+    step->next = txn->unsent;
+    return txn->unsent = step;
+}
+
+/* Waiting for the replicas keeps the copy from running ahead of them, which would delay durable writes and the lease.
+ */
+static void plan_copy(struct kw_txn *txn) {
+    const struct kw_txn_copy *copy = txn->hops.copy;
+    if (!kw_txn_cursor_has_ended(&copy->to)) make_read_only(add_part_step(txn, "read-part", &copy->source, &copy->to));
+    if (!copy->has_part) return;
+    struct kw_txn_step *step = add_part_step(txn, "write-part", &copy->copy, &copy->from);
+    put_bytes(step, copy->to.data, copy->to.len);
+    put_bytes(step, copy->part.data, copy->part.len);
+    step->call.replicate = true;
 }
 
 /* A committed transaction has the highest priority, and holds a reservation while it waits. */
@@ -634,6 +662,7 @@ void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
     case KW_PHASE_RESOLVING: plan_resolve(txn); break;
     case KW_PHASE_APPLYING: plan_apply(txn); break;
     case KW_PHASE_HOPPING: plan_hop(txn); break;
+    case KW_PHASE_COPYING: plan_copy(txn); break;
     case KW_PHASE_ACQUIRING: plan_acquire(txn); break;
     case KW_PHASE_CONFIRMING: put_renewal(txn, step_for(txn, txn->home_slot)); break;
     case KW_PHASE_INSPECTING: plan_inspect(txn); break;

@@ -13,7 +13,7 @@
  *
  * The server module publishes three more, for a key family move and for each range of an atomic slot migration:
  *
- *   defer KEY             Until the next marker, the expiration or eviction of KEY is internal. It is announced later.
+ *   defer KEY             Until the next marker, notifications for KEY are internal. Some are announced later.
  *   import FIRST-LAST     Notifications for these slots now come from the migration.
  *   imported FIRST-LAST   The node has taken over the slots, so later ones come from clients.
  *

@@ -341,8 +341,9 @@ static bool may_lag(const struct kw_failover *failover, const struct shards *sha
     }
     bool has_failed =
         node_state->health == KW_HEALTH_GONE || (node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy);
+    struct kw_arg change = kw_meta_state_value(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE);
     return !has_failed && informed_probe(failover, member) && !kw_operations_is_migrating(state) &&
-           !kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE);
+           !kw_starts_with(change.data, change.len, "move "); /* its keys are frozen until it ends */
 }
 
 /* An extension must predate its quorum read. A newer one needs another commit, so replacing each would starve all. */

@@ -138,12 +138,13 @@ bool kw_handover_is_known(const struct kw_meta_state *state, int shard, const st
     return true;
 }
 
-/* Returns the size of the largest key that a change of the key families is moving, if it is large, or 0. */
+/* Returns the size of the largest key that a change of the key families copies whole, if it is large, or 0. */
 static unsigned long long large_family_key_bytes(const struct kw_meta_state *state) {
     enum { LARGE_BYTES = 8 << 20 };
     struct kw_arg change = kw_meta_state_value(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE);
-    if (!kw_starts_with(change.data, change.len, "move ")) return 0;
-    size_t bytes = kw_digits(change.data + strlen("move "), change.data + change.len);
+    uint64_t bytes;
+    (void)kw_arg_cut(&change, ' ');
+    if (!kw_arg_uint(kw_arg_cut(&change, ' '), UINT64_MAX, &bytes)) return 0;
     return bytes >= LARGE_BYTES ? bytes : 0;
 }
 

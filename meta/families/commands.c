@@ -143,7 +143,7 @@ static void handle_family_cancel(struct kw_api_call *call) {
     if (mover && kw_family_mover_cancel(mover))
         kw_str_resp_simple(call->out, "OK");
     else
-        kw_str_resp_error(call->out, "ERR no change of the key families is in progress");
+        kw_str_resp_error(call->out, "ERR no change of the key families is in progress that can still be canceled");
 }
 
 /* STATE id: returns the active families' version and lines, 1 if the nodes have them, and the number of other proxies.
@@ -262,11 +262,12 @@ static void on_free(struct kw_api *api) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|family", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"keyway|family|cancel", 3, KW_API_WRITE, KW_API_NO_ID, handle_family_cancel, 0, "", "Stop the running change of the key families, and move its keys back."},
+    {"keyway|family|cancel", 3, KW_API_WRITE, KW_API_NO_ID, handle_family_cancel, 0, "", "Stop the running change of the key families, and delete its copies."},
     {"keyway|family|counts", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_counts, 0, "<id> [<worker> [<word> ...]]", "Store a proxy worker's key family counters, or return the counters of the other proxies."},
     {"keyway|family|del", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, DEL, "<name> [FORCE]", "Delete a key family, and move its keys back."},
     {"keyway|family|learn", -5, KW_API_WRITE, KW_API_NO_ID, kw_learning_handle_learn, 0, "<library> <prefix> [PAUSE <milliseconds>]", "Learn the key family of a job queue now, and move its keys."},
     {"keyway|family|release", 4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, RELEASE, "<name>", "Let clients use the stored names of a deleted key family."},
+    {"keyway|family|relocate", 5, KW_API_WRITE, KW_API_NO_ID, kw_learning_handle_relocate, 0, "<slot> <node>", "Move the learned key families of a slot to another primary."},
     {"keyway|family|set", -5, KW_API_WRITE, KW_API_NO_ID, handle_family_change, SET, "<name> <pattern> [<option> <value> ...] [FORCE]", "Add or replace a key family, and move its keys."},
     {"keyway|family|state", 4, KW_API_READ, KW_API_LEADER_ONLY, handle_family_state, 0, "<id>", "Return the active key families. Used by proxies."},
 };

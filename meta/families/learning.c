@@ -5,6 +5,7 @@
  */
 #include "meta/families/learning.h"
 
+#include "cluster/slot.h"
 #include "meta/families/learning_internal.h"
 
 struct kw_learning_state *kw_learning_state(const struct kw_api *api) {
@@ -157,6 +158,39 @@ void kw_learning_handle_learn(struct kw_api_call *call) {
         job->queues[job->count++] = queue;
         start_learning(job, pause_ms);
     }
+}
+
+static struct kw_families *edit_relocate(void *ctx, const struct kw_families *from, struct kw_str *text) {
+    const struct kw_learning_job *job = ctx;
+    struct kw_families *to = NULL;
+    for (size_t i = 0; i < kw_families_count(from); i++) {
+        if (!kw_families_learned(from, i) || kw_queue_is_group(kw_families_name(from, i))) continue;
+        struct kw_learned learned = *kw_families_learned(from, i);
+        if (kw_slot_of_key(learned.hash_tag, KW_LEARNED_TAG_LEN) != job->slot) continue;
+        memcpy(learned.hash_tag, job->tags[0], KW_LEARNED_TAG_LEN);
+        kw_learning_set_family(&to, from, kw_families_name(from, i), kw_families_pattern(from, i), &learned);
+    }
+    kw_str_printf(text, to ? "Relocated the job queues of slot %u." : "no queue in slot %u has a family of its own",
+                  job->slot);
+    return to;
+}
+
+/* FAMILY RELOCATE slot node */
+void kw_learning_handle_relocate(struct kw_api_call *call) {
+    const struct kw_map *map = kw_api_slot_map(call->api);
+    uint64_t slot;
+    if (!kw_api_require_leader(call) || !kw_api_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
+    int node = kw_api_find_node(call, map, &call->args[1]);
+    if (node < 0) return;
+    if (!kw_map_owns_slots(map, node)) {
+        kw_str_resp_error(call->out, "ERR The target has no slots yet.");
+        return;
+    }
+    struct kw_learning_job *job = kw_learning_job_new(call->api, kw_api_defer(call));
+    job->slot = (unsigned)slot;
+    memcpy(job->tags[0], kw_learning_tag_on_node(map, node, job->slot), KW_LEARNED_TAG_LEN);
+    kw_api_families_change(call->api, &(struct kw_family_request){edit_relocate, kw_learning_job_end, job,
+                                                                  .max_pause_ms = KW_FAMILIES_PAUSE_MS});
 }
 
 static void handle_advice(struct kw_api_call *call) {

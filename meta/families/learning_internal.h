@@ -20,6 +20,7 @@ struct kw_learning_job {
     size_t count;
     bool has_narrowed;
     char tags[KW_LEARNING_BATCH_MAX][KW_LEARNED_TAG_LEN]; /* that the families take from others, or zeros */
+    unsigned slot;                                        /* that FAMILY RELOCATE empties */
     unsigned share, step; /* an undo takes `step` from the family's share, and deletes it if that is smaller */
 };
 
@@ -53,6 +54,8 @@ const struct kw_node_info *kw_learning_primary_info(const struct kw_api *api, un
 /* Returns true for a learned family that may have keys on this primary. With `alone`, it has none on others. */
 bool kw_learning_is_on_node(const struct kw_map *map, const struct kw_families *families, size_t family, unsigned node,
                             bool alone);
+/* Returns the tag of `slot`, or of another slot if this primary does not own that one. */
+const char *kw_learning_tag_on_node(const struct kw_map *map, int node, unsigned slot);
 /* Returns the tag of a slot on the primary with the fewest learned families, among those that are at most half full. */
 const char *kw_learning_choose_tag(const struct kw_api *api, const struct kw_families *families, const char *prefix);
 /* Returns true if a primary is filling up, and uses far more memory than the others. */

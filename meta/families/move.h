@@ -27,11 +27,10 @@ enum kw_family_status {
 
 struct kw_family_outcome {
     enum kw_family_status status;
-    bool in_doubt;        /* with KW_FAMILY_BUSY: the next leader may complete the change */
-    bool needs_force;     /* a request without a pause limit would not fail for this reason */
-    uint64_t keys, bytes; /* moved, or found so far; the bytes are memory usage */
-    uint64_t pause_ms;    /* how long the keys paused, or an estimate */
-    const char *error;    /* a clause without a period, or NULL on success */
+    bool in_doubt;     /* with KW_FAMILY_BUSY: the next leader may complete the change */
+    bool needs_force;  /* a request without a pause limit would not fail for this reason */
+    uint64_t keys;     /* that have moved */
+    const char *error; /* a clause without a period, or NULL on success */
 };
 
 /* `outcome` is borrowed for the call. */
@@ -46,8 +45,8 @@ struct kw_family_request {
     kw_family_done_fn *done;
     void *ctx;
     /*
-     * Includes the time to move the keys back. One key may take a quarter of it, because that key blocks its nodes. 0
-     * forces the change, also if it replaces a key or makes one inaccessible.
+     * For the last changes, and for keys that cannot be copied while they are in use. 0 forces the change, also if it
+     * replaces a key or makes one inaccessible.
      */
     uint64_t max_pause_ms;
     uint64_t max_keys;           /* that move; 0 for any number */
@@ -70,7 +69,7 @@ void kw_family_mover_close(struct kw_family_mover *mover);
 
 /* Queues a change. Its `done` runs exactly once, and never inline. */
 void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_family_request *request);
-/* Abandons the running change, and moves its keys back. Returns false if there is none. */
+/* Abandons the running change, and deletes its copies. Returns false if there is none, or if it is too late. */
 bool kw_family_mover_cancel(struct kw_family_mover *mover);
 /* Returns why the running move is stalled, or NULL. Valid for this loop iteration. `mover` may be NULL. */
 const char *kw_family_mover_alarm(const struct kw_family_mover *mover);

@@ -10,11 +10,7 @@
 #include "meta/families/move_internal.h"
 #include "meta/state/operations.h"
 
-enum {
-    KEY_BYTES_MAX = 256 << 20,
-    PAUSE_BASE_MS = 40, /* the fixed steps; the nodes estimate the cost of the keys */
-    KEY_SHARE = 4,      /* the pause limit, divided by the limit for one key */
-};
+enum { WHOLE_BYTES_MAX = 512 << 20 }; /* the servers' default limit for an argument */
 
 bool kw_mover_reject(struct kw_family_mover *mover, enum kw_family_status status, const char *text, ...) {
     va_list args;
@@ -34,10 +30,6 @@ static bool kw_mover_unless_forced(struct kw_family_mover *mover) {
 
 uint64_t kw_mover_pause_limit_ms(const struct kw_family_mover *mover) {
     return mover->request ? mover->request->fields.max_pause_ms : 0;
-}
-
-uint64_t kw_mover_key_limit_us(const struct kw_family_mover *mover) {
-    return kw_mover_pause_limit_ms(mover) ? kw_mover_pause_limit_ms(mover) * 1000 / KEY_SHARE : INT64_MAX;
 }
 
 static bool check_nodes(struct kw_family_mover *mover, const struct kw_map *map) {
@@ -77,33 +69,30 @@ bool kw_mover_check_cluster(struct kw_family_mover *mover) {
     return check_nodes(mover, kw_meta_state_map(state));
 }
 
-static long long gain_of(const struct kw_family_shard *shard) {
-    return (long long)shard->incoming_bytes - (long long)shard->progress.bytes;
-}
-
-static unsigned memory_limit_percent(const struct kw_family_mover *mover) {
-    return mover->request->fields.max_memory_percent ? mover->request->fields.max_memory_percent : 90;
-}
-
-static bool reject_full(struct kw_family_mover *mover, const struct kw_family_shard *shard) {
-    return kw_mover_reject(mover, KW_FAMILY_TOO_LARGE, "%s:%u would have less than %u%% of its maxmemory free",
-                           shard->primary.host, shard->primary.port, 100 - memory_limit_percent(mover));
-}
-
-static bool check_memory(struct kw_family_mover *mover) {
-    const struct kw_family_round *round = &mover->round;
-    for (const struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
-        const struct kw_probe *probe = kw_failover_probe(mover->options.failover, shard->primary.id);
-        if (gain_of(shard) > 0 && probe && probe->info.maxmemory &&
-            probe->info.used_memory + gain_of(shard) > probe->info.maxmemory / 100 * memory_limit_percent(mover))
-            return reject_full(mover, shard);
+/*
+ * A shard keeps its originals until the end, and other writes can fill it too. One that is giving up keys may always
+ * take a few copies, so that a family can leave a full shard in small steps.
+ */
+static bool check_memory(struct kw_family_mover *mover, const struct kw_family_shard *shard) {
+    enum { PEAK_PERCENT = 95, FEW_PER_MILLE = 5 };
+    const struct kw_probe *probe = kw_failover_probe(mover->options.failover, shard->primary.id);
+    unsigned percent = mover->request->fields.max_memory_percent ? mover->request->fields.max_memory_percent : 90;
+    long long incoming = (long long)shard->incoming_bytes, gain = incoming - (long long)shard->progress.bytes;
+    long long limit = probe ? probe->info.maxmemory : 0;
+    if (!limit || (gain <= 0 && incoming <= limit / 1000 * FEW_PER_MILLE)) return true;
+    bool has_begun = mover->stage != KW_STAGE_PREPARE;
+    if (has_begun || gain <= 0 || probe->info.used_memory + gain <= limit / 100 * percent) {
+        percent = PEAK_PERCENT;
+        if ((has_begun ? shard->used_memory : probe->info.used_memory + incoming) <= limit / 100 * percent) return true;
     }
-    return true;
+    return kw_mover_reject(mover, KW_FAMILY_TOO_LARGE, "%s:%u would have less than %u%% of its maxmemory free",
+                           shard->primary.host, shard->primary.port, 100 - percent);
 }
 
-bool kw_mover_check_purpose(struct kw_family_mover *mover, const struct kw_family_progress *found) {
+/* Checks whether the change is worth making, by the request's own measure. */
+static bool check_purpose(struct kw_family_mover *mover, const struct kw_family_progress *found) {
     const struct kw_family_request *request = &mover->request->fields;
-    bool is_enough = !found->is_scanned || mover->step != KW_MOVER_SCANNING;
+    bool is_enough = !found->is_done || mover->phase != KW_NODES_SCANNING;
     for (unsigned i = 0; i < mover->round.count; i++)
         is_enough |= mover->round.shards[i].progress.bytes >= request->min_shard_bytes;
     if (request->max_keys && found->keys > request->max_keys)
@@ -112,64 +101,49 @@ bool kw_mover_check_purpose(struct kw_family_mover *mover, const struct kw_famil
            kw_mover_reject(mover, KW_FAMILY_FAILED, "they are too small to be the reason why a shard is filling up");
 }
 
-/*
- * Other writes can fill a shard during the move, and it would then evict keys. A batch needs room for its command, its
- * values and the replication stream. A change that is resumed or reversed has no request, and always completes.
- */
-bool kw_mover_check_batch(struct kw_family_mover *mover) {
-    const struct kw_family_round *round = &mover->round;
-    for (const struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
-        if (mover->request && gain_of(shard) > 0 && shard->maxmemory &&
-            shard->used_memory + 3 * (long long)shard->restores.bytes.len > shard->maxmemory / 20 * 19)
-            return reject_full(mover, shard);
-    }
-    return true;
-}
-
-static bool reject_long_pause(struct kw_family_mover *mover, const struct kw_family_progress *found) {
-    kw_mover_reject(mover, KW_FAMILY_TOO_LARGE,
-                    "at least %" PRIu64 " keys (%" PRIu64 " MB) would pause for more than %" PRIu64 " ms", found->keys,
-                    found->bytes >> 20, kw_mover_pause_limit_ms(mover));
-    return kw_mover_unless_forced(mover);
-}
-
-bool kw_mover_check_largest_key(struct kw_family_mover *mover, const struct kw_family_progress *found) {
-    if (found->highest_cost_us <= kw_mover_key_limit_us(mover)) return true;
-    kw_mover_reject(mover, KW_FAMILY_TOO_LARGE,
-                    "a key is so large that it would block its node for more than %" PRIu64 " ms",
-                    kw_mover_key_limit_us(mover) / 1000);
-    return kw_mover_unless_forced(mover);
+bool kw_mover_is_overdue(const struct kw_family_mover *mover, const struct kw_family_progress *found) {
+    enum { BASE_MS = 120 * 1000, BYTES_PER_MS = 100 }; /* a small fraction of the usual speed */
+    return mover->stage == KW_STAGE_COPY && kw_clock_ms() - mover->recorded_ms > BASE_MS + found->bytes / BYTES_PER_MS;
 }
 
 bool kw_mover_check_keys(struct kw_family_mover *mover, const struct kw_family_progress *found) {
     uint64_t limit_ms = kw_mover_pause_limit_ms(mover);
-    struct kw_family_outcome *outcome = &mover->outcome;
-    *outcome = (struct kw_family_outcome){.keys = found->keys, .bytes = found->bytes};
-    outcome->pause_ms = PAUSE_BASE_MS + found->cost_us / 1000;
     mover->largest = found->largest;
     if (limit_ms && mover->round.conflict[0]) {
         kw_mover_reject(mover, KW_FAMILY_FAILED, "%s", mover->round.conflict);
         return kw_mover_unless_forced(mover);
     }
-    if (found->largest > KEY_BYTES_MAX)
-        return kw_mover_reject(mover, KW_FAMILY_TOO_LARGE, "a key is larger than %d MB", KEY_BYTES_MAX >> 20);
-    if (!kw_mover_check_largest_key(mover, found)) return false;
-    return limit_ms && outcome->pause_ms > limit_ms ? reject_long_pause(mover, found) : check_memory(mover);
+    if (found->largest > WHOLE_BYTES_MAX)
+        return kw_mover_reject(mover, KW_FAMILY_TOO_LARGE, "a key that cannot be read in parts is larger than %d MB",
+                               WHOLE_BYTES_MAX >> 20);
+    if (limit_ms && found->pause_us / 1000 > limit_ms / 2) {
+        kw_mover_reject(
+            mover, KW_FAMILY_TOO_LARGE,
+            "some keys cannot be copied while clients write to them, so the family would pause for up to %" PRIu64
+            " ms",
+            found->pause_us / 500);
+        return kw_mover_unless_forced(mover);
+    }
+    if (limit_ms && kw_mover_is_overdue(mover, found)) {
+        kw_mover_reject(mover, KW_FAMILY_TOO_LARGE, "clients write to the keys faster than they can be copied");
+        return kw_mover_unless_forced(mover);
+    }
+    for (unsigned i = 0; i < mover->round.count; i++)
+        if (!check_memory(mover, &mover->round.shards[i])) return false;
+    return check_purpose(mover, found);
 }
 
-bool kw_mover_check_pause(struct kw_family_mover *mover, const struct kw_family_progress *left) {
-    struct kw_family_forecast forecast = kw_family_round_forecast(&mover->round);
-    uint64_t now = kw_clock_ms(), limit_ms = kw_mover_pause_limit_ms(mover), back_ms = PAUSE_BASE_MS + forecast.back_ms;
-    uint64_t finish_ms = forecast.finish_ms + (mover->failing_ms ? now - mover->failing_ms : 0);
-    if (!limit_ms || now - mover->paused_ms + back_ms < limit_ms || finish_ms <= back_ms) return true;
-    if (mover->failing_ms) {
-        char failure[sizeof(mover->error)];
-        memcpy(failure, mover->error, sizeof(failure));
-        return kw_mover_reject(mover, KW_FAMILY_BUSY, "%s", failure);
+void kw_mover_reject_late(struct kw_family_mover *mover) {
+    if (kw_family_round_progress(&mover->round).is_busy) {
+        kw_mover_reject(
+            mover, KW_FAMILY_BUSY,
+            "a long script or a long or parked transaction uses its keys, or a client has an open MULTI on a node");
+    } else if (mover->paused_ms && kw_mover_pause_limit_ms(mover)) {
+        kw_mover_reject(mover, KW_FAMILY_BUSY,
+                        "a slow node or replica would have paused the keys for more than %" PRIu64 " ms",
+                        kw_mover_pause_limit_ms(mover));
+        kw_mover_unless_forced(mover);
+    } else if (kw_mover_check_cluster(mover)) {
+        kw_mover_reject(mover, KW_FAMILY_BUSY, "a node is slow or unreachable");
     }
-    if (forecast.best_total_ms > limit_ms) return reject_long_pause(mover, left);
-    kw_mover_reject(mover, KW_FAMILY_BUSY,
-                    "a slow node, replica or transaction would have paused the keys for more than %" PRIu64 " ms",
-                    limit_ms);
-    return kw_mover_unless_forced(mover);
 }

@@ -1,17 +1,15 @@
-/* The connections of a key family move. The replies to KW.MOVE NEXT are sorted into each shard's part of a batch. */
+/* The connections of a key family move. They carry progress and acknowledgments, but no values. */
 #include "meta/families/move_connections.h"
 
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/clock.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
-enum { COMMAND_TIMEOUT_MS = 60 * 1000, REPLY_MAX = 512 << 20 }; /* for one large key */
-enum { SCANNED, BUSY, KEYS, BYTES, LARGEST, COST, HIGHEST_COST, CONFLICT, SIZES, PROGRESS_FIELDS };
-enum { OLD_NAME, NEW_NAME, EXPIRY, PAYLOAD, ENTRY_FIELDS };
+enum { COMMAND_TIMEOUT_MS = 60 * 1000 }; /* for a large key that is copied whole */
+enum { DONE, BUSY, COPIED, KEYS, COPIES, BYTES, LARGEST, PAUSE, CONFLICT, SIZES, ROUND_ID, TARGETS, PROGRESS_FIELDS };
 
 static const struct kw_map *map_of(const struct kw_family_round *round) {
     return kw_meta_state_map(kw_raft_node_state(round->task->raft_node));
@@ -45,8 +43,10 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
     if (map ? has_same_primaries(round, map) : round->count == 0) return false;
     for (unsigned i = 0; i < round->count; i++) {
         kw_control_link_close(round->shards[i].link, NULL, NULL);
-        kw_node_command_deinit(&round->shards[i].restores);
-        kw_node_command_deinit(&round->shards[i].deletes);
+        kw_str_deinit(&round->shards[i].round_id);
+        kw_str_deinit(&round->shards[i].targets);
+        kw_str_deinit(&round->shards[i].ack);
+        kw_str_deinit(&round->shards[i].next_ack);
     }
     kw_free(round->shards);
     round->shards = map && map->node_count ? kw_calloc(map->node_count, sizeof(*round->shards)) : NULL;
@@ -58,7 +58,6 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
                                                   .port = map->nodes[i].port,
                                                   .auth = kw_failover_auth(round->failover),
                                                   .command_timeout_ms = COMMAND_TIMEOUT_MS,
-                                                  .reply_max = REPLY_MAX,
                                                   .on_up = on_up,
                                                   .ctx = shard};
         shard->round = round;
@@ -80,8 +79,9 @@ static struct kw_family_shard *owner_of(const struct kw_family_round *round, uns
 
 /* ---- replies */
 
-static void fail(const struct kw_family_shard *shard, const char *why) {
+static void fail(struct kw_family_shard *shard, const char *why) {
     struct kw_family_round *round = shard->round;
+    shard->has_failed = true;
     if (round->error[0]) return;
     snprintf(round->error, sizeof(round->error), "%.128s:%u failed (%.200s)", shard->primary.host, shard->primary.port,
              why);
@@ -95,24 +95,14 @@ bool kw_family_round_accept(struct kw_family_shard *shard, const redisReply *rep
         round->gap_ms = 0;
     }
     if (reply && reply->type != REDIS_REPLY_ERROR) return true;
+    round->is_lost |= kw_redis_is_error(reply, "ERR");
     fail(shard, reply ? reply->str : "no reply");
     return false;
 }
 
-static void add_element(struct kw_node_command *call, const redisReply *element) {
-    kw_node_command_arg(call, element->str, element->len);
-}
-
-static void add_to_batch(struct kw_family_shard *source, redisReply *const *entry) {
-    struct kw_family_shard *target =
-        owner_of(source->round, kw_slot_of_key(entry[NEW_NAME]->str, entry[NEW_NAME]->len));
-    if (!target) {
-        fail(source, "no shard owns the new slot of a key");
-        return;
-    }
-    for (int i = NEW_NAME; i < ENTRY_FIELDS; i++) add_element(&target->restores, entry[i]);
-    add_element(&source->deletes, entry[OLD_NAME]);
-    source->round->batch_keys++;
+static void set_text(struct kw_str *str, const char *text, size_t len) {
+    kw_str_clear(str);
+    kw_str_append(str, text, len);
 }
 
 /* `sizes` has the new slot and the size of each key that the node has found since its last reply. */
@@ -129,18 +119,19 @@ static void on_reply(void *ctx, const redisReply *reply) {
     struct kw_family_shard *shard = ctx;
     if (!kw_family_round_accept(shard, reply) || reply->elements < PROGRESS_FIELDS) return;
     redisReply *const *fields = reply->element;
-    shard->progress = (struct kw_family_progress){fields[SCANNED]->integer,
+    shard->progress = (struct kw_family_progress){fields[DONE]->integer,
                                                   fields[BUSY]->integer,
+                                                  fields[COPIED]->integer,
                                                   (uint64_t)fields[KEYS]->integer,
+                                                  (uint64_t)fields[COPIES]->integer,
                                                   (uint64_t)fields[BYTES]->integer,
                                                   (uint64_t)fields[LARGEST]->integer,
-                                                  (uint64_t)fields[COST]->integer,
-                                                  (uint64_t)fields[HIGHEST_COST]->integer};
+                                                  (uint64_t)fields[PAUSE]->integer};
     if (fields[CONFLICT]->len)
         snprintf(shard->round->conflict, sizeof(shard->round->conflict), "%s", fields[CONFLICT]->str);
     add_incoming(shard->round, (struct kw_arg){fields[SIZES]->str, fields[SIZES]->len});
-    for (size_t i = PROGRESS_FIELDS; i + ENTRY_FIELDS <= reply->elements; i += ENTRY_FIELDS)
-        add_to_batch(shard, &fields[i]);
+    set_text(&shard->round_id, fields[ROUND_ID]->str, fields[ROUND_ID]->len);
+    set_text(&shard->targets, fields[TARGETS]->str, fields[TARGETS]->len);
 }
 
 static void on_position(void *ctx, const redisReply *reply) {
@@ -154,7 +145,6 @@ static void on_position(void *ctx, const redisReply *reply) {
     memcpy(shard->unconfirmed.replid, info.replid, sizeof(info.replid));
     shard->unconfirmed.offset = info.offset;
     shard->used_memory = info.used_memory;
-    shard->maxmemory = info.maxmemory;
 }
 
 static void count_request(struct kw_family_shard *shard, int err) {
@@ -194,38 +184,82 @@ bool kw_family_round_is_confirmed(struct kw_family_round *round) {
 }
 
 struct kw_family_progress kw_family_round_progress(const struct kw_family_round *round) {
-    struct kw_family_progress total = {.is_scanned = true};
+    struct kw_family_progress total = {.is_done = true, .is_copied = true};
     for (const struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
-        total.is_scanned &= shard->progress.is_scanned;
+        total.is_done &= shard->progress.is_done;
         total.is_busy |= shard->progress.is_busy;
+        total.is_copied &= shard->progress.is_copied;
         total.keys += shard->progress.keys;
+        total.copies += shard->progress.copies;
         total.bytes += shard->progress.bytes;
-        total.cost_us += shard->progress.cost_us;
+        total.pause_us += shard->progress.pause_us;
         if (shard->progress.largest > total.largest) total.largest = shard->progress.largest;
-        if (shard->progress.highest_cost_us > total.highest_cost_us)
-            total.highest_cost_us = shard->progress.highest_cost_us;
     }
     return total;
 }
 
-/* ---- pace */
+/* ---- the nodes' transfers */
 
-uint64_t kw_family_round_end_batch(struct kw_family_round *round) {
-    struct kw_family_pace *pace = &round->pace;
-    uint64_t keys = round->batch_keys, now = kw_clock_ms(), batch_ms = now - pace->batch_start_ms;
-    if (keys && (pace->batches == 0 || batch_ms < pace->fastest_batch_ms)) pace->fastest_batch_ms = batch_ms;
-    pace->batches += keys > 0;
-    pace->batch_start_ms = now;
-    round->batch_keys = 0;
-    return keys;
+void kw_family_round_append_owners(const struct kw_family_round *round, struct kw_node_command *call) {
+    const struct kw_map *map = map_of(round);
+    for (unsigned i = 0; i < round->count; i++) {
+        unsigned char slots[KW_SLOT_COUNT / 8] = {0};
+        int node = kw_map_find(map, round->shards[i].primary.id);
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
+            slots[slot / 8] |= (unsigned char)((map->owner[slot] == node) << slot % 8);
+        kw_node_command_text(call, round->shards[i].primary.id);
+        kw_node_command_arg(call, slots, sizeof(slots));
+    }
 }
 
-struct kw_family_forecast kw_family_round_forecast(const struct kw_family_round *round) {
-    enum { BATCHES_MIN = 3 }; /* one delay can affect two batches */
-    const struct kw_family_pace *pace = &round->pace;
-    uint64_t left_us = kw_family_round_progress(round).cost_us;
-    if (pace->batches == 0 || left_us >= pace->cost_us) return (struct kw_family_forecast){.finish_ms = left_us / 1000};
-    uint64_t done_us = pace->cost_us - left_us, spent_ms = kw_clock_ms() - pace->start_ms;
-    uint64_t best_ms = pace->batches >= BATCHES_MIN ? pace->batches * pace->fastest_batch_ms : 0;
-    return (struct kw_family_forecast){spent_ms * left_us / done_us, spent_ms, best_ms * pace->cost_us / done_us};
+static bool sends_to(const struct kw_family_shard *source, const struct kw_family_shard *target) {
+    size_t index = (size_t)(target - target->round->shards);
+    return index < source->targets.len && source->targets.data[index] == '1';
+}
+
+static void count_applied(struct kw_family_shard *source) {
+    if (--source->unapplied == 0) set_text(&source->ack, source->next_ack.data, source->next_ack.len);
+}
+
+/* A part that has not arrived yet leaves its source's acknowledgment as it is, so the round is repeated. */
+static void on_applied(void *ctx, const redisReply *reply) {
+    struct kw_family_shard *target = ctx;
+    struct kw_family_round *round = target->round;
+    if (!kw_family_round_accept(target, reply)) return;
+    KW_REDIS_FOREACH (ack, reply) {
+        round->is_lost |= ack->type == REDIS_REPLY_ERROR;
+        if (ack->type == REDIS_REPLY_ERROR) fail(target, ack->str);
+        for (struct kw_family_shard *source = round->shards; source < round->shards + round->count; source++) {
+            if (!sends_to(source, target) || !kw_starts_with(ack->str, ack->len, source->round_id.data)) continue;
+            kw_str_append_text(&source->next_ack, ack->str + source->round_id.len);
+            count_applied(source);
+        }
+    }
+}
+
+void kw_family_round_apply(struct kw_family_round *round, const struct kw_node_command *prefix) {
+    struct kw_family_shard *end = round->shards + round->count;
+    for (struct kw_family_shard *source = round->shards; source < end; source++) {
+        set_text(&source->next_ack, source->round_id.data, source->round_id.len);
+        source->unapplied = 1;
+        for (const struct kw_family_shard *target = round->shards; target < end; target++)
+            source->unapplied += sends_to(source, target);
+        count_applied(source);
+    }
+    for (struct kw_family_shard *target = round->shards; target < end; target++) {
+        struct kw_node_command call = {0};
+        for (const struct kw_family_shard *source = round->shards; source < end; source++) {
+            if (!sends_to(source, target)) continue;
+            if (call.count == 0) kw_node_command_append(&call, prefix);
+            kw_node_command_text(&call, source->primary.id);
+            kw_node_command_text(&call, source->round_id.data);
+        }
+        if (call.count) kw_family_round_send(target, &call, true, on_applied);
+    }
+}
+
+bool kw_family_round_is_applied(const struct kw_family_round *round) {
+    for (unsigned i = 0; i < round->count; i++)
+        if (round->shards[i].unapplied || round->shards[i].ack.len != round->shards[i].round_id.len) return false;
+    return true;
 }

@@ -9,10 +9,12 @@
 
 /* A node's reply to KW.MOVE SET and NEXT. */
 struct kw_family_progress {
-    bool is_scanned; /* it has found all keys that move */
-    bool is_busy;    /* a command that has started may still use one of them */
-    uint64_t keys, bytes, largest;
-    uint64_t cost_us, highest_cost_us; /* the estimated time to move the remaining keys, and the most costly key */
+    bool is_done;   /* it has found or deleted all keys, or its round has the last changes */
+    bool is_busy;   /* a command that has started may still use one of them */
+    bool is_copied; /* it has only changes left to send */
+    uint64_t keys, copies, bytes;
+    uint64_t largest;  /* the bytes of a key that cannot be read in parts */
+    uint64_t pause_us; /* the estimated time to send what must wait for the pause */
 };
 
 struct kw_family_shard {
@@ -21,20 +23,13 @@ struct kw_family_shard {
     struct kw_control_link *link; /* owned */
     struct kw_family_progress progress;
     uint64_t incoming_bytes;                    /* of the keys that move to it, among those found so far */
-    long long used_memory, maxmemory;           /* after the last command that was sent with `confirms` */
+    long long used_memory;                      /* after the last command that was sent with `confirms` */
     struct kw_replication_position unconfirmed; /* that its in-sync replicas must reach */
-    struct kw_node_command restores, deletes;   /* its part of the current batch */
-};
-
-/* The speed of the batches. Set the first two members before the first batch. */
-struct kw_family_pace {
-    uint64_t cost_us, start_ms; /* the cost is that of all keys */
-    uint64_t batches, batch_start_ms, fastest_batch_ms;
-};
-
-struct kw_family_forecast {
-    uint64_t finish_ms, back_ms; /* to move the remaining keys, and the others, at the average pace */
-    uint64_t best_total_ms;      /* to move all keys at the pace of the fastest batch; 0 if there were too few */
+    /* Its latest round (module/mover/transfer.h). The strings are owned. */
+    struct kw_str round_id, targets; /* the second has a '1' for each shard that gets a part */
+    struct kw_str ack, next_ack;     /* of the last round that all targets have applied, and of this one so far */
+    unsigned unapplied;
+    bool has_failed; /* a command; the mover clears it */
 };
 
 struct kw_family_round {
@@ -43,10 +38,9 @@ struct kw_family_round {
     struct kw_family_shard *shards; /* owned */
     unsigned count, waiting;        /* shards, and replies that are outstanding */
     unsigned gap_ms;                /* between the last reply and the next step; applies once */
-    uint64_t batch_keys;            /* in the current batch */
-    struct kw_family_pace pace;
-    char conflict[256]; /* a clause about a key that is in the way, or "" */
-    char error[384];    /* the first failure, or "" */
+    char conflict[256];             /* a clause about a key that is in the way, or "" */
+    char error[384];                /* the first failure, or "" */
+    bool is_lost;                   /* after that failure, the copy cannot continue */
 };
 
 /*
@@ -71,7 +65,9 @@ bool kw_family_round_is_confirmed(struct kw_family_round *round);
 /* Returns the progress of all shards together. */
 struct kw_family_progress kw_family_round_progress(const struct kw_family_round *round);
 
-/* Ends the current batch, which may be empty, and starts timing the next. Returns the number of its keys. */
-uint64_t kw_family_round_end_batch(struct kw_family_round *round);
-/* Call it after the replies to NEXT. */
-struct kw_family_forecast kw_family_round_forecast(const struct kw_family_round *round);
+/* Appends the arguments of KW.MOVE START. */
+void kw_family_round_append_owners(const struct kw_family_round *round, struct kw_node_command *call);
+/* Has the shards apply each other's rounds. `prefix` has the first arguments of KW.MOVE APPLY. */
+void kw_family_round_apply(struct kw_family_round *round, const struct kw_node_command *prefix);
+/* Returns true if all of those rounds have been applied without a failure. */
+bool kw_family_round_is_applied(const struct kw_family_round *round);

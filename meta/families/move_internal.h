@@ -14,22 +14,38 @@ enum kw_mover_step {
     KW_MOVER_IDLE,
     KW_MOVER_ADOPTING,   /* reads the families of a node that has newer ones */
     KW_MOVER_CONNECTING, /* to all primaries */
-    KW_MOVER_PREPARING,  /* writes the first record */
-    KW_MOVER_SCANNING,
-    KW_MOVER_DRAINING,
-    KW_MOVER_FREEZING,
-    KW_MOVER_DECIDING, /* writes the second record; the change can no longer fail */
-    KW_MOVER_FETCHING, /* a batch */
-    KW_MOVER_RESTORING,
-    KW_MOVER_DELETING,
-    KW_MOVER_FINISHING, /* replaces the record with the resulting families */
-    KW_MOVER_PUBLISHING,
+    KW_MOVER_RECORDING,  /* writes the change record, and then waits for the proxies */
+    KW_MOVER_ENTERING,   /* gives the nodes their phase */
+    KW_MOVER_WORKING,    /* they scan, send a round, or delete keys */
+    KW_MOVER_APPLYING,   /* that round */
+    KW_MOVER_FINISHING,  /* replaces the record with the resulting families */
     KW_MOVER_SETTLING,
+};
+
+/* What the change record tells a new leader. */
+enum kw_mover_stage {
+    KW_STAGE_PREPARE, /* nothing has been copied, so it abandons the change */
+    KW_STAGE_COPY,    /* it discards the copies */
+    KW_STAGE_MOVE,    /* the keys are frozen, and it copies them again. Discarding would delete older keys too. */
+    KW_STAGE_CLEAN,   /* the new families are active, and it deletes the originals */
+    KW_STAGE_DISCARD,
+};
+
+/* The phase of the nodes; see module/families.h. */
+enum kw_mover_phase {
+    KW_NODES_SETTLED,
+    KW_NODES_SCANNING,
+    KW_NODES_COPYING,
+    KW_NODES_DRAINING,
+    KW_NODES_FROZEN,
+    KW_NODES_CLEANING,
+    KW_NODES_DISCARDING
 };
 
 struct kw_mover_request {
     STAILQ_ENTRY(kw_mover_request) link;
     struct kw_family_request fields;
+    unsigned restarts; /* after a node has lost its part of the copy */
 };
 
 struct kw_family_mover {
@@ -39,22 +55,26 @@ struct kw_family_mover {
     STAILQ_HEAD(, kw_mover_request) queue;
     struct kw_mover_request *request; /* owned; NULL if the change was resumed */
     enum kw_mover_step step;
-    bool is_recording, has_caught_up, cancels;
+    enum kw_mover_stage stage;
+    enum kw_mover_phase phase;
+    bool is_recording, has_caught_up, cancels, restarts;
     struct kw_families *from, *to; /* owned; NULL while there is no change */
-    struct kw_families *original;  /* owned; the result of a reversal, unless it was resumed */
     struct kw_str description;
-    uint64_t sent_states; /* orders the states that have the same serial */
-    uint64_t deadline_ms, paused_ms, failing_ms, largest;
+    uint64_t sent_states;                        /* orders the states that have the same serial */
+    uint64_t deadline_ms, paused_ms, failing_ms; /* 0 unless it has one, is pausing the keys, or is failing */
+    uint64_t recorded_ms, sent_ms, resumed_ms;   /* when it last wrote a record, sent a command, or gave up a pause */
+    unsigned pauses;
+    uint64_t largest; /* the bytes of the largest key that is copied whole */
     struct kw_family_outcome outcome;
-    char error[512];
+    char error[512], alarm[384];
 };
 
 /* ---- move_keys.c */
 
 /* Completes the request with the current outcome, and makes the mover idle. */
 void kw_mover_end_change(struct kw_family_mover *mover);
-void kw_mover_send_state(struct kw_family_mover *mover, struct kw_family_shard *shard, const char *phase,
-                         const struct kw_families *from, const struct kw_families *to);
+void kw_mover_send_state(struct kw_family_mover *mover, struct kw_family_shard *shard, enum kw_mover_phase phase,
+                         const struct kw_families *to);
 
 /* ---- move_record.c */
 
@@ -66,11 +86,9 @@ void kw_mover_submit(struct kw_family_mover *mover, const struct kw_record *reco
 /* Writes the event and the active families, unless their data is NULL, and writes or deletes the change record. */
 void kw_mover_record(struct kw_family_mover *mover, enum kw_mover_step step, struct kw_arg event, struct kw_arg active,
                      struct kw_arg change);
-void kw_mover_record_change(struct kw_family_mover *mover, enum kw_mover_step step);
-/* Activates the new families, or the old ones again if the change has failed. */
+void kw_mover_record_change(struct kw_family_mover *mover, enum kw_mover_stage stage);
+/* Ends the change with the new families, or with the old ones if it has failed. */
 void kw_mover_record_result(struct kw_family_mover *mover);
-/* Loads a change record. Returns false if a newer version wrote it. */
-bool kw_mover_load_change(struct kw_family_mover *mover, struct kw_arg rest, bool *is_decided);
 /* Continues from the change record of an earlier leader. */
 void kw_mover_resume(struct kw_family_mover *mover, struct kw_arg change);
 
@@ -79,23 +97,18 @@ void kw_mover_resume(struct kw_family_mover *mover, struct kw_arg change);
 /* Sets the outcome to a failure, and returns false. A check that returns false has called it. */
 bool kw_mover_reject(struct kw_family_mover *mover, enum kw_family_status status, const char *text, ...)
     KW_PRINTF(3, 4);
-/* Returns 0, for no limit, if the change is forced, resumed or reversed. */
+/* Returns 0, for no limit, if the change is forced or resumed. */
 uint64_t kw_mover_pause_limit_ms(const struct kw_family_mover *mover);
-uint64_t kw_mover_key_limit_us(const struct kw_family_mover *mover);
 bool kw_mover_check_cluster(struct kw_family_mover *mover);
-/* Checks whether the change is worth making, by the request's own measure. */
-bool kw_mover_check_purpose(struct kw_family_mover *mover, const struct kw_family_progress *found);
-/* Checks that the targets have memory for the current batch. */
-bool kw_mover_check_batch(struct kw_family_mover *mover);
-bool kw_mover_check_largest_key(struct kw_family_mover *mover, const struct kw_family_progress *found);
+/* Checks for conflicts, the memory of the shards, and the expected pause. */
 bool kw_mover_check_keys(struct kw_family_mover *mover, const struct kw_family_progress *found);
-/*
- * Returns false at the last moment at which the keys can move back within the limit, unless finishing is faster. A
- * failure is expected to last as long again. The keys are the cause only if even the best pace is too slow.
- */
-bool kw_mover_check_pause(struct kw_family_mover *mover, const struct kw_family_progress *left);
+/* Returns true if the copy has taken so long that it is unlikely to catch up with the writes. */
+bool kw_mover_is_overdue(const struct kw_family_mover *mover, const struct kw_family_progress *found);
+/* Sets the outcome for a step that has missed its deadline. */
+void kw_mover_reject_late(struct kw_family_mover *mover);
 
 /* ---- node_copies.c */
 
-/* Stores the families on the primaries that lack them. Returns true if the service must adopt theirs instead. */
+/* Stores the families on the primaries that lack them. Returns true if the service must adopt theirs instead, or cannot
+ * tell yet whether its change record is older than those. */
 bool kw_mover_reconcile(struct kw_family_mover *mover);

@@ -1,6 +1,6 @@
 /*
- * The control loop of a family change. The first half finds the keys and pauses them, and can still be abandoned. The
- * second half moves them in batches, and can only be completed or reversed.
+ * The control loop of a family change. The nodes find the keys and copy them while clients run. They then pause the
+ * keys for the last changes. Until the new families are recorded, any failure only discards the copies.
  */
 #include "meta/families/move.h"
 
@@ -12,19 +12,21 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/keyspace/family_change.h"
+#include "cluster/migration/operation_record.h"
 #include "meta/families/move_internal.h"
 
 enum {
     IDLE_MS = 250,
-    SCAN_GAP_MS = 8, /* a node scans for 2 ms at a time */
+    GAP_MS = 8, /* between two steps, each of which takes a node a few milliseconds */
     CONNECT_MS = 3000,
-    FORCED_DRAIN_MS = 5000,
-    PROXIES_MS = 1000, /* for them to move their subscriptions; this pause is better than lost notifications */
+    FORCED_STEP_MS = 5000, /* for draining, and then for each round */
+    PROXIES_MS = 1000,     /* for them to move their subscriptions; this pause is better than lost notifications */
     ALARM_MS = 3000,
-    BATCH_US = 40 * 1000, /* the cost of a batch from all shards together, because one shard may receive all of it */
+    PATIENCE_MS = 15 * 1000, /* with a node that keeps failing, while no client waits */
+    ROUND_BYTES = 512 << 10, /* from all shards together, because one shard may receive all of it */
+    PAUSES_MAX = 3,
+    RESTARTS_MAX = 2,
 };
-
-#define CANCELED "Canceled a change of the key families."
 
 /* ---- outcomes */
 
@@ -33,18 +35,28 @@ static void complete(struct kw_mover_request *request, const struct kw_family_ou
     kw_free(request);
 }
 
-void kw_mover_end_change(struct kw_family_mover *mover) {
+static void complete_current(struct kw_family_mover *mover) {
     struct kw_mover_request *request = mover->request;
     mover->request = NULL;
     if (request) complete(request, &mover->outcome);
+}
+
+void kw_mover_end_change(struct kw_family_mover *mover) {
+    if (mover->restarts && !mover->cancels && mover->request && mover->request->restarts++ < RESTARTS_MAX) {
+        STAILQ_INSERT_HEAD(&mover->queue, mover->request, link);
+        mover->request = NULL;
+    }
+    complete_current(mover);
     kw_families_free(mover->from);
     kw_families_free(mover->to);
-    kw_families_free(mover->original);
     kw_str_clear(&mover->description);
-    mover->from = mover->to = mover->original = NULL;
+    mover->from = mover->to = NULL;
     mover->outcome = (struct kw_family_outcome){0};
     mover->step = KW_MOVER_IDLE;
-    mover->cancels = false;
+    mover->stage = KW_STAGE_PREPARE;
+    mover->phase = KW_NODES_SETTLED;
+    mover->cancels = mover->restarts = mover->round.is_lost = false;
+    mover->pauses = 0;
     mover->deadline_ms = mover->paused_ms = mover->failing_ms = mover->largest = 0;
     mover->round.conflict[0] = mover->round.error[0] = '\0';
     kw_task_schedule(&mover->task, STAILQ_EMPTY(&mover->queue) ? IDLE_MS : 0);
@@ -59,42 +71,77 @@ static void start_call(struct kw_node_command *call, const struct kw_family_move
     kw_node_command_number(call, (long long)(change ? change : kw_mover_version(mover, KW_FAMILIES_ROW)));
 }
 
-void kw_mover_send_state(struct kw_family_mover *mover, struct kw_family_shard *shard, const char *phase,
-                         const struct kw_families *from, const struct kw_families *to) {
+void kw_mover_send_state(struct kw_family_mover *mover, struct kw_family_shard *shard, enum kw_mover_phase phase,
+                         const struct kw_families *to) {
+    static const char *const names[] = {"settled", "scanning", "copying",   "draining",
+                                        "frozen",  "cleaning", "discarding"};
     struct kw_node_command call = {0};
-    struct kw_arg text = kw_mover_value(mover, from ? KW_FAMILIES_CHANGE : KW_FAMILIES_ROW);
-    const struct kw_arg fields[] = {kw_arg_of(phase), kw_families_encoded(from ? from : &kw_families_none),
-                                    kw_families_encoded(to), text};
+    const struct kw_arg fields[] = {
+        kw_arg_of(names[phase]), kw_families_encoded(phase == KW_NODES_SETTLED ? &kw_families_none : mover->from),
+        kw_families_encoded(to), kw_mover_value(mover, KW_FAMILIES_ROW), kw_mover_value(mover, KW_FAMILIES_CHANGE)};
+    shard->has_failed = false;
     start_call(&call, mover, "SET");
     kw_node_command_number(&call, (long long)++mover->sent_states);
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) kw_node_command_arg(&call, fields[i].data, fields[i].len);
-    kw_family_round_send(shard, &call, mover->step == KW_MOVER_FREEZING || mover->step == KW_MOVER_DELETING, NULL);
+    kw_family_round_send(shard, &call, phase >= KW_NODES_FROZEN, NULL);
 }
 
-static void enter_phase(struct kw_family_mover *mover, enum kw_mover_step step, const char *phase) {
-    mover->step = step;
+static void enter_phase(struct kw_family_mover *mover, enum kw_mover_phase phase) {
+    mover->step = KW_MOVER_ENTERING;
+    mover->phase = phase;
+    mover->sent_ms = kw_clock_ms();
     for (unsigned i = 0; i < mover->round.count; i++)
-        kw_mover_send_state(mover, &mover->round.shards[i], phase, mover->from, mover->to);
+        kw_mover_send_state(mover, &mover->round.shards[i], phase, mover->to);
 }
 
-/* Sends an action to all shards. A shard without a part of the batch is left out of RESTORE and DELETE. */
-static void send_action(struct kw_family_mover *mover, enum kw_mover_step step, const char *action) {
-    bool writes = step == KW_MOVER_RESTORING || step == KW_MOVER_DELETING;
-    mover->step = step;
-    for (struct kw_family_shard *shard = mover->round.shards; shard && shard < mover->round.shards + mover->round.count;
-         shard++) {
-        struct kw_node_command call = {0}, *part = step == KW_MOVER_RESTORING ? &shard->restores : &shard->deletes;
-        if (writes && part->count == 0) continue;
-        start_call(&call, mover, action);
-        if (writes) {
-            kw_node_command_append(&call, part);
-            kw_node_command_deinit(part);
-        } else {
-            kw_node_command_number(&call, BATCH_US / mover->round.count);
-            kw_node_command_number(&call, (long long)kw_mover_key_limit_us(mover));
-        }
-        kw_family_round_send(shard, &call, step >= KW_MOVER_FETCHING, NULL);
+static bool has_transfers(const struct kw_family_mover *mover) {
+    return mover->stage == KW_STAGE_COPY || mover->stage == KW_STAGE_MOVE;
+}
+
+static void start_transfers(struct kw_family_mover *mover) {
+    struct kw_node_command owners = {0};
+    kw_family_round_append_owners(&mover->round, &owners);
+    for (unsigned i = 0; i < mover->round.count; i++) {
+        struct kw_node_command call = {0};
+        start_call(&call, mover, "START");
+        kw_node_command_append(&call, &owners);
+        kw_family_round_send(&mover->round.shards[i], &call, false, NULL);
     }
+    kw_node_command_deinit(&owners);
+}
+
+/* The shards that still have much to send share most of a round. */
+static void send_next(struct kw_family_mover *mover, unsigned gap_ms) {
+    struct kw_family_round *round = &mover->round;
+    unsigned senders = 0;
+    mover->step = KW_MOVER_WORKING;
+    mover->sent_ms = kw_clock_ms();
+    for (unsigned i = 0; i < round->count; i++) senders += !round->shards[i].progress.is_done;
+    for (unsigned i = 0; i < round->count; i++) {
+        struct kw_family_shard *shard = &round->shards[i];
+        struct kw_node_command call = {0};
+        if (shard->has_failed && mover->stage >= KW_STAGE_CLEAN)
+            kw_mover_send_state(mover, shard, mover->phase, mover->to);
+        start_call(&call, mover, "NEXT");
+        kw_node_command_number(&call, has_transfers(mover)
+                                          ? ROUND_BYTES / (senders && !shard->progress.is_done ? senders : round->count)
+                                          : 0);
+        kw_node_command_arg(&call, shard->ack.data, shard->ack.len);
+        kw_family_round_send(shard, &call, mover->phase >= KW_NODES_FROZEN, NULL);
+    }
+    round->gap_ms = gap_ms;
+}
+
+static void send_apply(struct kw_family_mover *mover, unsigned gap_ms) {
+    struct kw_node_command prefix = {0};
+    mover->step = KW_MOVER_APPLYING;
+    start_call(&prefix, mover, "APPLY");
+    kw_family_round_apply(&mover->round, &prefix);
+    kw_node_command_deinit(&prefix);
+    if (mover->round.waiting)
+        mover->round.gap_ms = gap_ms;
+    else
+        kw_task_schedule(&mover->task, gap_ms ? gap_ms : 1);
 }
 
 /* ---- a change */
@@ -119,6 +166,7 @@ static void begin(struct kw_family_mover *mover) {
         for (unsigned i = 0; i < mover->round.count; i++) { /* the checks are repeated after each round */
             mover->round.shards[i].progress = (struct kw_family_progress){0};
             mover->round.shards[i].incoming_bytes = 0;
+            mover->round.shards[i].used_memory = 0;
             kw_failover_query(mover->options.failover, mover->round.shards[i].primary.id);
         }
         kw_task_schedule(&mover->task, 0);
@@ -126,153 +174,175 @@ static void begin(struct kw_family_mover *mover) {
     if (mover->step == KW_MOVER_IDLE) kw_mover_end_change(mover);
 }
 
-static void start_pause(struct kw_family_mover *mover) {
-    uint64_t limit_ms = kw_mover_pause_limit_ms(mover);
-    mover->paused_ms = kw_clock_ms();
-    mover->deadline_ms = mover->paused_ms + (limit_ms ? limit_ms : FORCED_DRAIN_MS);
-    enter_phase(mover, KW_MOVER_DRAINING, "draining");
-}
-
-/* Runs the step after a round of the first half. Returns false if the change fails. */
-static bool prepare(struct kw_family_mover *mover) {
-    struct kw_family_progress found = kw_family_round_progress(&mover->round);
-    /* An obstacle such as a replica that is joining may be gone in a moment. */
-    if (!kw_mover_check_cluster(mover))
-        return mover->step == KW_MOVER_CONNECTING && mover->outcome.status == KW_FAMILY_BUSY;
-    if (!kw_mover_check_keys(mover, &found) || !kw_mover_check_purpose(mover, &found)) return false;
-    if (mover->step == KW_MOVER_CONNECTING) {
-        for (unsigned i = 0; i < mover->round.count; i++) {
-            if (!kw_control_link_is_up(mover->round.shards[i].link)) return true;
-        }
-        kw_mover_record_change(mover, KW_MOVER_PREPARING);
-    } else if (mover->step == KW_MOVER_PREPARING) {
-        enter_phase(mover, KW_MOVER_SCANNING, "scanning");
-    } else if (mover->step == KW_MOVER_SCANNING && found.is_scanned) {
-        start_pause(mover);
-    } else if (mover->step == KW_MOVER_SCANNING || (mover->step == KW_MOVER_DRAINING && found.is_busy)) {
-        send_action(mover, mover->step, "NEXT");
-        mover->round.gap_ms = mover->step == KW_MOVER_SCANNING ? SCAN_GAP_MS : 1;
-    } else if (mover->step == KW_MOVER_DRAINING) {
-        enter_phase(mover, KW_MOVER_FREEZING, "frozen");
-    } else if (found.is_busy) {
-        enter_phase(mover, KW_MOVER_DRAINING,
-                    "draining"); /* a transaction has reached another shard, and must finish */
-    } else {
-        mover->outcome.keys = 0;
-        mover->round.pace = (struct kw_family_pace){.cost_us = found.cost_us, .start_ms = kw_clock_ms()};
-        kw_mover_record_change(mover, KW_MOVER_DECIDING);
-    }
-    return true;
-}
-
-/* Returns false if something other than the keys makes the first half fail. */
-static bool may_go_on(struct kw_family_mover *mover, bool has_new_shards) {
-    if (mover->cancels) return kw_mover_reject(mover, KW_FAMILY_FAILED, "the change was canceled");
-    if (has_new_shards) return kw_mover_reject(mover, KW_FAMILY_BUSY, "the primaries have changed");
-    if (mover->round.error[0]) return kw_mover_reject(mover, KW_FAMILY_BUSY, "%s", mover->round.error);
-    if (!mover->deadline_ms || kw_clock_ms() < mover->deadline_ms) return true;
-    if (mover->step == KW_MOVER_CONNECTING && !kw_mover_check_cluster(mover)) return false;
-    if (mover->step == KW_MOVER_CONNECTING || !kw_family_round_progress(&mover->round).is_busy)
-        return kw_mover_reject(mover, KW_FAMILY_BUSY, "a node is slow or unreachable");
-    return kw_mover_reject(
-        mover, KW_FAMILY_BUSY,
-        "a long script or a long or parked transaction uses its keys, or a client has an open MULTI on a node");
-}
-
-/* Drops the outstanding replies and the current batch. */
-static void reconnect(struct kw_family_mover *mover) {
-    kw_family_round_connect(&mover->round, false);
-    kw_family_round_connect(&mover->round, true);
-    mover->round.batch_keys = 0;
-    mover->round.error[0] = '\0';
-}
-
-static void abandon(struct kw_family_mover *mover) {
-    if (mover->round.waiting) reconnect(mover);
-    for (unsigned i = 0; i < mover->round.count; i++) mover->round.shards[i].unconfirmed.replid[0] = '\0';
-    if (mover->step == KW_MOVER_CONNECTING)
-        kw_mover_end_change(mover);
-    else
-        kw_mover_record_result(mover);
-}
-
-/* Fails the request with the current outcome. The keys that have moved are now the ones to move. */
-static void reverse(struct kw_family_mover *mover) {
-    KW_ASSERT(!mover->original);
-    struct kw_families *to = kw_families_succeed(mover->to, mover->from);
-    mover->original = mover->from;
-    mover->from = mover->to;
-    mover->to = to;
-    mover->cancels = false;
-    kw_log(KW_LOG_NOTICE, "families: Moving the keys back: %s.", mover->outcome.error);
-    if (mover->request) complete(mover->request, &mover->outcome);
-    mover->request = NULL;
-    mover->outcome = (struct kw_family_outcome){0};
-    kw_str_clear(&mover->description);
-    kw_str_append_text(&mover->description, CANCELED);
-    reconnect(mover);
-    kw_mover_record_change(mover, KW_MOVER_DECIDING);
-}
-
-/* Runs the step after a round of the second half. A batch is deleted only when the replicas of its targets have it. */
-static void move(struct kw_family_mover *mover) {
-    struct kw_family_round *round = &mover->round;
-    struct kw_family_progress left = kw_family_round_progress(round);
-    if (mover->step == KW_MOVER_DECIDING) {
-        enter_phase(mover, KW_MOVER_DELETING, "moving");
-    } else if (mover->step == KW_MOVER_DELETING) {
-        if (round->batch_keys) mover->failing_ms = 0;
-        mover->outcome.keys += kw_family_round_end_batch(round);
-        send_action(mover, KW_MOVER_FETCHING, "NEXT");
-    } else if (mover->step == KW_MOVER_RESTORING) {
-        send_action(mover, KW_MOVER_DELETING, "DELETE");
-    } else if (!kw_mover_check_largest_key(mover, &left) ||
-               (round->batch_keys && !(kw_mover_check_batch(mover) && kw_mover_check_pause(mover, &left)))) {
-        reverse(mover);
-    } else if (round->batch_keys) {
-        send_action(mover, KW_MOVER_RESTORING, "RESTORE");
-    } else if (!left.is_scanned) {
-        send_action(mover, KW_MOVER_FETCHING, "NEXT");
-    } else {
-        kw_mover_record_result(mover);
-    }
-}
-
-/* Starts over with the current primaries, which search for the keys that are left. */
-static void retry_move(struct kw_family_mover *mover) {
-    struct kw_family_round *round = &mover->round;
-    snprintf(mover->error, sizeof(mover->error), "%s", round->count ? round->error : "no cluster is attached");
-    if (!mover->failing_ms) mover->failing_ms = kw_clock_ms();
-    for (struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
-        kw_node_command_deinit(&shard->restores);
-        kw_node_command_deinit(&shard->deletes);
-        shard->unconfirmed.replid[0] = '\0';
-    }
-    round->batch_keys = 0;
-    round->error[0] = '\0';
-    mover->step = KW_MOVER_DECIDING;
-}
-
-/* ---- activating the result */
-
 static bool awaits_proxies(struct kw_family_mover *mover) {
-    if (kw_clock_ms() >= mover->deadline_ms ||
+    if (kw_clock_ms() >= mover->recorded_ms + PROXIES_MS ||
         mover->options.is_loaded(mover->options.ctx, kw_mover_version(mover, KW_FAMILIES_ROW)))
         return false;
     kw_task_schedule(&mover->task, 1);
     return true;
 }
 
+/* Starts the stage that has been recorded, or starts it over with other primaries. */
+static void enter_stage(struct kw_family_mover *mover) {
+    static const enum kw_mover_phase phases[] = {KW_NODES_SCANNING, KW_NODES_COPYING, KW_NODES_FROZEN,
+                                                 KW_NODES_CLEANING, KW_NODES_DISCARDING};
+    if ((mover->stage == KW_STAGE_COPY || mover->stage == KW_STAGE_CLEAN) && awaits_proxies(mover)) return;
+    enter_phase(mover, phases[mover->stage]);
+    if (has_transfers(mover)) start_transfers(mover);
+}
+
+/* The rest of the limit is for recording the result. */
+static void start_pause(struct kw_family_mover *mover) {
+    uint64_t limit_ms = kw_mover_pause_limit_ms(mover);
+    mover->pauses++;
+    mover->paused_ms = kw_clock_ms();
+    mover->deadline_ms = mover->paused_ms + (limit_ms ? limit_ms - limit_ms / 4 : FORCED_STEP_MS);
+    enter_phase(mover, KW_NODES_DRAINING);
+}
+
+static void continue_copying(struct kw_family_mover *mover, const struct kw_family_progress *found, bool is_sent) {
+    if (mover->stage == KW_STAGE_PREPARE && !found->is_busy) {
+        if (found->copies)
+            start_pause(mover);
+        else
+            kw_mover_record_change(mover, KW_STAGE_COPY);
+    } else if ((is_sent || kw_mover_is_overdue(mover, found)) &&
+               (!mover->pauses || kw_clock_ms() >= mover->resumed_ms + ALARM_MS)) {
+        start_pause(mover);
+    } else {
+        if (!found->is_busy || !mover->deadline_ms)
+            mover->deadline_ms = found->is_busy ? kw_clock_ms() + PATIENCE_MS : 0;
+        send_next(mover, 1);
+    }
+}
+
+/* The in-sync replicas have everything so far. */
+static void continue_frozen(struct kw_family_mover *mover, const struct kw_family_progress *found, bool is_sent) {
+    if (found->is_busy && mover->stage != KW_STAGE_MOVE) {
+        enter_phase(mover, KW_NODES_DRAINING); /* a transaction has reached another shard, and must finish */
+    } else if (mover->stage == KW_STAGE_PREPARE || is_sent) {
+        mover->outcome = (struct kw_family_outcome){.keys = found->keys};
+        kw_mover_record_change(mover, is_sent ? KW_STAGE_CLEAN : KW_STAGE_MOVE);
+    } else {
+        if (!kw_mover_pause_limit_ms(mover))
+            mover->deadline_ms = kw_clock_ms() + FORCED_STEP_MS + kw_migration_block_ms(mover->largest);
+        send_next(mover, 0);
+    }
+}
+
+/* Runs the next step, once all nodes have replied to the last one. */
+static void advance(struct kw_family_mover *mover, const struct kw_family_progress *found) {
+    bool is_sent = mover->step == KW_MOVER_APPLYING && found->is_done && kw_family_round_is_applied(&mover->round);
+    if (mover->step == (has_transfers(mover) ? KW_MOVER_APPLYING : KW_MOVER_WORKING)) mover->failing_ms = 0;
+    if (mover->step == KW_MOVER_RECORDING) {
+        enter_stage(mover);
+    } else if (mover->step == KW_MOVER_WORKING && has_transfers(mover)) {
+        send_apply(mover, mover->paused_ms || (found->is_copied && !found->is_done) ? 0 : GAP_MS);
+    } else if (mover->phase == KW_NODES_COPYING) {
+        continue_copying(mover, found, is_sent);
+    } else if (mover->phase == KW_NODES_FROZEN) {
+        continue_frozen(mover, found, is_sent);
+    } else if (mover->phase == KW_NODES_DRAINING && !found->is_busy) {
+        enter_phase(mover, KW_NODES_FROZEN);
+    } else if (mover->phase == KW_NODES_DRAINING || !found->is_done) {
+        send_next(mover, mover->paused_ms ? 1 : GAP_MS);
+    } else if (mover->phase == KW_NODES_SCANNING) {
+        mover->deadline_ms = kw_clock_ms() + CONNECT_MS;
+        enter_phase(mover, KW_NODES_COPYING);
+    } else {
+        kw_mover_record_result(mover);
+    }
+}
+
+/* ---- failures */
+
+static void forget_failure(struct kw_family_mover *mover, bool reconnects) {
+    if (reconnects && kw_family_round_connect(&mover->round, false)) kw_family_round_connect(&mover->round, true);
+    for (unsigned i = 0; i < mover->round.count; i++) mover->round.shards[i].unconfirmed.replid[0] = '\0';
+    mover->round.error[0] = '\0';
+    mover->round.is_lost = false;
+}
+
+/* Ends the change with the current outcome. */
+static void abandon(struct kw_family_mover *mover) {
+    KW_ASSERT(mover->outcome.error && mover->stage <= KW_STAGE_COPY);
+    forget_failure(mover, mover->round.waiting);
+    if (mover->step == KW_MOVER_CONNECTING)
+        kw_mover_end_change(mover);
+    else if (mover->stage == KW_STAGE_PREPARE)
+        kw_mover_record_result(mover);
+    else
+        kw_mover_record_change(mover, KW_STAGE_DISCARD);
+}
+
+/* Handles a failure that may pass. Only a copy that has taken long is worth another pause. */
+static void back_off(struct kw_family_mover *mover) {
+    enum { COPY_TO_PAUSE = 10 };
+    uint64_t now = kw_clock_ms();
+    if (!mover->failing_ms) mover->failing_ms = now;
+    bool gives_up = mover->paused_ms ? mover->pauses == PAUSES_MAX ||
+                                           now - mover->recorded_ms < COPY_TO_PAUSE * (now - mover->paused_ms)
+                                     : now - mover->failing_ms > PATIENCE_MS;
+    if (gives_up || mover->stage == KW_STAGE_PREPARE) {
+        abandon(mover);
+    } else if (mover->paused_ms || (mover->round.error[0] && !mover->round.waiting)) {
+        if (mover->paused_ms) mover->resumed_ms = now;
+        mover->paused_ms = mover->deadline_ms = 0;
+        forget_failure(mover, false);
+        enter_phase(mover, KW_NODES_COPYING);
+        mover->round.gap_ms = KW_MOVER_RETRY_MS;
+    }
+}
+
+/* Checks a change that can still be abandoned. Returns false if it has handled a failure. */
+static bool check_revocable(struct kw_family_mover *mover, bool has_new_shards) {
+    struct kw_family_round *round = &mover->round;
+    struct kw_family_progress found = kw_family_round_progress(round);
+    bool may_pass = false;
+    mover->outcome = (struct kw_family_outcome){0};
+    if (mover->cancels) {
+        kw_mover_reject(mover, KW_FAMILY_FAILED, "the change was canceled");
+    } else if (has_new_shards || round->error[0]) {
+        kw_mover_reject(mover, KW_FAMILY_BUSY, "%s", has_new_shards ? "the primaries have changed" : round->error);
+        may_pass = !has_new_shards && !round->is_lost;
+        mover->restarts = !may_pass && mover->stage == KW_STAGE_COPY;
+    } else if (mover->deadline_ms && kw_clock_ms() >= mover->deadline_ms) {
+        kw_mover_reject_late(mover);
+        may_pass = mover->paused_ms;
+    } else if (!kw_mover_check_cluster(mover)) {
+        may_pass = mover->outcome.status == KW_FAMILY_BUSY; /* such as a replica that is joining */
+        if (may_pass && mover->step == KW_MOVER_CONNECTING) return false;
+    } else if (kw_mover_check_keys(mover, &found)) {
+        return true;
+    }
+    (may_pass ? back_off : abandon)(mover);
+    return false;
+}
+
+/* The other stages start over until they succeed. The request need not wait for a shard that cannot delete its keys. */
+static bool check_irrevocable(struct kw_family_mover *mover, bool has_new_shards) {
+    struct kw_family_round *round = &mover->round;
+    uint64_t now = kw_clock_ms();
+    bool is_silent = mover->step != KW_MOVER_RECORDING && now - mover->sent_ms > ALARM_MS;
+    if (mover->stage != KW_STAGE_MOVE && (is_silent || kw_family_mover_alarm(mover))) complete_current(mover);
+    if (!has_new_shards && !round->error[0] && round->count) return true;
+    if (round->waiting && !is_silent) return false;
+    snprintf(mover->alarm, sizeof(mover->alarm), "%s", round->count ? round->error : "no cluster is attached");
+    if (!mover->failing_ms) mover->failing_ms = now;
+    if (has_new_shards || round->waiting || mover->stage == KW_STAGE_MOVE) mover->step = KW_MOVER_RECORDING;
+    forget_failure(mover, round->waiting);
+    if (mover->step != KW_MOVER_RECORDING) send_next(mover, KW_MOVER_RETRY_MS); /* the other shards keep deleting */
+    return false;
+}
+
+/* ---- activating the result */
+
 /* A node that misses this gets the families from kw_mover_reconcile(). */
 static void settle(struct kw_family_mover *mover) {
-    uint64_t now = kw_clock_ms();
-    if (mover->step == KW_MOVER_FINISHING) mover->deadline_ms = now + (mover->outcome.error ? 0 : PROXIES_MS);
-    mover->step = KW_MOVER_PUBLISHING;
-    if (awaits_proxies(mover)) return;
     mover->step = KW_MOVER_SETTLING;
-    mover->deadline_ms = now + CONNECT_MS;
+    mover->deadline_ms = kw_clock_ms() + CONNECT_MS;
     for (unsigned i = 0; i < mover->round.count; i++)
-        kw_mover_send_state(mover, &mover->round.shards[i], "settled", NULL,
+        kw_mover_send_state(mover, &mover->round.shards[i], KW_NODES_SETTLED,
                             mover->outcome.error ? mover->from : mover->to);
     kw_task_schedule(&mover->task, 1);
 }
@@ -280,14 +350,22 @@ static void settle(struct kw_family_mover *mover) {
 /* ---- the control loop */
 
 static void run_idle(struct kw_family_mover *mover) {
-    mover->round.error[0] = '\0';
+    forget_failure(mover, false);
     if (!mover->has_caught_up) {
         kw_mover_submit(mover, &(struct kw_record){.type = KW_RECORD_NOP});
+    } else if (kw_mover_reconcile(mover)) {
+        if (kw_mover_version(mover, KW_FAMILIES_CHANGE)) kw_task_schedule(&mover->task, KW_MOVER_RETRY_MS);
     } else if (kw_mover_version(mover, KW_FAMILIES_CHANGE)) {
         kw_mover_resume(mover, kw_mover_value(mover, KW_FAMILIES_CHANGE));
-    } else if (!kw_mover_reconcile(mover) && !STAILQ_EMPTY(&mover->queue)) {
+    } else if (!STAILQ_EMPTY(&mover->queue)) {
         begin(mover);
     }
+}
+
+static bool is_connected(const struct kw_family_round *round) {
+    for (unsigned i = 0; i < round->count; i++)
+        if (!kw_control_link_is_up(round->shards[i].link)) return false;
+    return true;
 }
 
 static void run(uv_timer_t *timer) {
@@ -295,26 +373,20 @@ static void run(uv_timer_t *timer) {
     struct kw_family_round *round = &mover->round;
     kw_task_schedule(&mover->task, mover->step == KW_MOVER_IDLE ? IDLE_MS : KW_MOVER_RETRY_MS);
     if (mover->is_recording) return;
-    bool is_preparing = mover->step >= KW_MOVER_CONNECTING && mover->step < KW_MOVER_DECIDING;
-    bool is_moving = mover->step >= KW_MOVER_DECIDING && mover->step < KW_MOVER_FINISHING;
-    bool has_new_shards = (is_preparing || is_moving || round->waiting) && kw_family_round_connect(round, true);
+    bool is_changing = mover->step >= KW_MOVER_CONNECTING && mover->step < KW_MOVER_FINISHING;
+    bool has_new_shards = (is_changing || round->waiting) && kw_family_round_connect(round, true);
     if (mover->step == KW_MOVER_SETTLING && kw_clock_ms() > mover->deadline_ms) kw_family_round_connect(round, false);
-    if (is_preparing && !may_go_on(mover, has_new_shards)) {
-        abandon(mover);
-    } else if (is_moving && mover->cancels) {
-        kw_mover_reject(mover, KW_FAMILY_FAILED, "the change was canceled");
-        reverse(mover);
-    } else if (round->waiting) {
+    if (is_changing && !(mover->stage <= KW_STAGE_COPY ? check_revocable : check_irrevocable)(mover, has_new_shards))
         return;
-    } else if (is_moving && (has_new_shards || round->error[0] || round->count == 0)) {
-        retry_move(mover);
-    } else if (!kw_family_round_is_confirmed(round)) {
+    if (round->waiting) return;
+    if (!kw_family_round_is_confirmed(round)) {
         kw_task_schedule(&mover->task, 1);
-    } else if (is_preparing) {
-        if (!prepare(mover)) abandon(mover);
-    } else if (is_moving) {
-        move(mover);
-    } else if (mover->step == KW_MOVER_FINISHING || mover->step == KW_MOVER_PUBLISHING) {
+    } else if (mover->step == KW_MOVER_CONNECTING) {
+        if (is_connected(round)) kw_mover_record_change(mover, KW_STAGE_PREPARE);
+    } else if (is_changing) {
+        struct kw_family_progress found = kw_family_round_progress(round);
+        advance(mover, &found);
+    } else if (mover->step == KW_MOVER_FINISHING) {
         settle(mover);
     } else if (mover->step == KW_MOVER_IDLE) {
         run_idle(mover);
@@ -326,7 +398,8 @@ static void run(uv_timer_t *timer) {
 /* ---- interface */
 
 const char *kw_family_mover_alarm(const struct kw_family_mover *mover) {
-    return mover && mover->failing_ms && kw_clock_ms() - mover->failing_ms > ALARM_MS ? mover->error : NULL;
+    bool is_failing = mover && mover->stage > KW_STAGE_COPY && mover->failing_ms;
+    return is_failing && kw_clock_ms() - mover->failing_ms > ALARM_MS ? mover->alarm : NULL;
 }
 
 void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_family_request *fields) {
@@ -339,8 +412,7 @@ void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_fami
 
 bool kw_family_mover_cancel(struct kw_family_mover *mover) {
     if (mover->step < KW_MOVER_CONNECTING || mover->step >= KW_MOVER_FINISHING) return false;
-    mover->cancels = strcmp(mover->description.data, CANCELED) != 0;
-    return true;
+    return mover->cancels = mover->stage != KW_STAGE_MOVE && mover->stage != KW_STAGE_CLEAN;
 }
 
 static void destroy(void *owner) {

@@ -1,8 +1,7 @@
 /*
- * A change is recorded twice: before the nodes search for its keys, and before the first key moves. A new leader
- * abandons it after the first record, and completes it after the second. The record is
+ * A change is recorded at the start of each stage (move_internal.h). The record is
  *
- *   prepare|move LARGEST-KEY-BYTES DESCRIPTION, the lines of the old families, a line "->", and the new lines
+ *   STAGE LARGEST-KEY-BYTES DESCRIPTION, the lines of the old families, a line "->", and the new lines
  *
  * The version of the latest record is the serial of the nodes' state, so they reject a former leader.
  */
@@ -13,9 +12,13 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "cluster/keyspace/family_change.h"
 #include "meta/families/move_internal.h"
 
 #define SEPARATOR "\n->\n"
+
+static const char *const stage_names[] = {"prepare", "copy", "move", "clean", "discard"};
+static const struct kw_arg none;
 
 const struct kw_meta_state *kw_mover_state(const struct kw_family_mover *mover) {
     return kw_raft_node_state(mover->task.raft_node);
@@ -48,12 +51,15 @@ static void on_recorded(void *ctx, int code, const struct kw_record_result *resu
     struct kw_family_mover *mover = ctx;
     KW_ASSERT(mover->is_recording);
     mover->is_recording = false;
+    mover->recorded_ms = kw_clock_ms();
     if (!code && result) code = result->code;
     mover->has_caught_up = code == 0;
     if (code && !mover->task.closing) {
         kw_mover_reject(mover, KW_FAMILY_BUSY, "the metadata service cannot record the change (%s)",
                         kw_error_text(code));
-        mover->outcome.in_doubt = code == KW_EINDOUBT || mover->step >= KW_MOVER_DECIDING;
+        mover->outcome.in_doubt =
+            code == KW_EINDOUBT || mover->stage == KW_STAGE_MOVE || mover->stage == KW_STAGE_CLEAN;
+        mover->restarts = false;
         kw_mover_end_change(mover);
     }
     kw_task_schedule(&mover->task, code ? KW_MOVER_RETRY_MS : 0);
@@ -87,43 +93,54 @@ void kw_mover_record(struct kw_family_mover *mover, enum kw_mover_step step, str
     kw_str_deinit(&group);
 }
 
-void kw_mover_record_change(struct kw_family_mover *mover, enum kw_mover_step step) {
-    KW_ASSERT(step == KW_MOVER_PREPARING || step == KW_MOVER_DECIDING);
-    static const struct kw_arg none;
+/* Logs the outcome, and returns the event, if any. */
+static struct kw_arg announce(struct kw_family_mover *mover) {
+    struct kw_family_outcome *outcome = &mover->outcome;
+    uint64_t pause_ms = mover->paused_ms ? kw_clock_ms() - mover->paused_ms : 0;
+    mover->paused_ms = mover->failing_ms = mover->largest = 0;
+    if (outcome->error) {
+        kw_log(KW_LOG_NOTICE, "families: Abandoned a change: %s.", outcome->error);
+        return none;
+    }
+    if (outcome->keys) {
+        kw_str_printf(&mover->description, " Moved %" PRIu64 " %s, which paused for %" PRIu64 " ms.", outcome->keys,
+                      outcome->keys == 1 ? "key" : "keys", pause_ms);
+    }
+    kw_log(KW_LOG_NOTICE, "families: %s", mover->description.data);
+    return kw_arg_of(mover->description.data);
+}
+
+/*
+ * While there are copies, the proxies reserve their names, which hides them. A proxy must not store its configured
+ * families during a change, so the active ones always exist.
+ */
+void kw_mover_record_change(struct kw_family_mover *mover, enum kw_mover_stage stage) {
+    struct kw_arg event = stage >= KW_STAGE_CLEAN && mover->stage < KW_STAGE_CLEAN ? announce(mover) : none;
+    struct kw_families *guard = stage == KW_STAGE_COPY ? kw_families_succeed(mover->to, mover->from) : NULL;
+    const struct kw_families *active = event.data                                 ? mover->to
+                                       : kw_mover_version(mover, KW_FAMILIES_ROW) ? guard
+                                                                                  : mover->from;
     struct kw_str text = {0};
-    kw_str_printf(&text, "%s %" PRIu64 " %s\n%s" SEPARATOR "%s", step == KW_MOVER_DECIDING ? "move" : "prepare",
-                  mover->largest, mover->description.data, kw_families_text(mover->from), kw_families_text(mover->to));
-    /* A proxy must not store its configured families in the meantime. */
-    kw_mover_record(mover, step, none, kw_mover_version(mover, KW_FAMILIES_ROW) ? none : kw_arg_of(""),
+    kw_str_printf(&text, "%s %" PRIu64 " %s\n%s" SEPARATOR "%s", stage_names[stage], mover->largest,
+                  mover->description.data, kw_families_text(mover->from), kw_families_text(mover->to));
+    mover->stage = stage;
+    kw_mover_record(mover, KW_MOVER_RECORDING, event, active ? kw_arg_of(kw_families_text(active)) : none,
                     (struct kw_arg){text.data, text.len});
     kw_str_deinit(&text);
+    kw_families_free(guard);
 }
 
 void kw_mover_record_result(struct kw_family_mover *mover) {
-    static const struct kw_arg none;
-    struct kw_family_outcome *outcome = &mover->outcome;
-    if (outcome->error) {
-        kw_log(KW_LOG_NOTICE, "families: Abandoned a change: %s.", outcome->error);
-        kw_mover_record(mover, KW_MOVER_FINISHING, none, kw_arg_of(kw_families_text(mover->from)), none);
-        return;
-    }
-    if (mover->original) { /* no proxy has used the new names, so they need not stay reserved */
-        kw_families_free(mover->to);
-        mover->to = mover->original;
-        mover->original = NULL;
-    }
-    outcome->pause_ms = mover->paused_ms ? kw_clock_ms() - mover->paused_ms : 0;
-    if (outcome->keys) {
-        kw_str_printf(&mover->description, " Moved %" PRIu64 " %s, which paused for %" PRIu64 " ms.", outcome->keys,
-                      outcome->keys == 1 ? "key" : "keys", outcome->pause_ms);
-    }
-    kw_log(KW_LOG_NOTICE, "families: %s", mover->description.data);
-    kw_mover_record(mover, KW_MOVER_FINISHING, kw_arg_of(mover->description.data),
-                    kw_arg_of(kw_families_text(mover->to)), none);
+    struct kw_arg event = mover->stage < KW_STAGE_CLEAN ? announce(mover) : none;
+    kw_mover_record(mover, KW_MOVER_FINISHING, event,
+                    kw_arg_of(kw_families_text(mover->outcome.error ? mover->from : mover->to)), none);
 }
 
-bool kw_mover_load_change(struct kw_family_mover *mover, struct kw_arg rest, bool *is_decided) {
-    *is_decided = kw_arg_equals(kw_arg_cut(&rest, ' '), "move");
+/* Returns false if a newer version wrote the record. */
+static bool load_change(struct kw_family_mover *mover, struct kw_arg rest) {
+    struct kw_arg stage = kw_arg_cut(&rest, ' ');
+    for (mover->stage = KW_STAGE_PREPARE; !kw_arg_equals(stage, stage_names[mover->stage]); mover->stage++)
+        if (mover->stage == KW_STAGE_DISCARD) return false;
     bool is_valid = kw_arg_uint(kw_arg_cut(&rest, ' '), UINT64_MAX, &mover->largest);
     struct kw_arg description = kw_arg_cut(&rest, '\n');
     const char *separator = memmem(rest.data, rest.len, SEPARATOR, strlen(SEPARATOR));
@@ -136,14 +153,16 @@ bool kw_mover_load_change(struct kw_family_mover *mover, struct kw_arg rest, boo
 }
 
 void kw_mover_resume(struct kw_family_mover *mover, struct kw_arg change) {
-    bool is_decided;
-    if (!kw_mover_load_change(mover, change, &is_decided)) {
+    if (!load_change(mover, change)) {
         kw_mover_end_change(mover);
-    } else if (is_decided) {
-        mover->paused_ms = kw_clock_ms();
-        kw_mover_record_change(mover, KW_MOVER_DECIDING);
+    } else if (mover->stage == KW_STAGE_MOVE || mover->stage == KW_STAGE_CLEAN) {
+        mover->paused_ms = mover->stage == KW_STAGE_MOVE ? kw_clock_ms() : 0;
+        kw_mover_record_change(mover, mover->stage);
     } else {
         kw_mover_reject(mover, KW_FAMILY_BUSY, "the metadata leader changed");
-        kw_mover_record_result(mover);
+        if (mover->stage == KW_STAGE_PREPARE)
+            kw_mover_record_result(mover);
+        else
+            kw_mover_record_change(mover, KW_STAGE_DISCARD);
     }
 }

@@ -10,12 +10,9 @@ static void on_newer_families(void *ctx, const redisReply *reply) {
     struct kw_family_shard *shard = ctx;
     struct kw_family_mover *mover = KW_CONTAINER_OF(shard->round, struct kw_family_mover, round);
     if (!kw_family_round_accept(shard, reply) || reply->elements != 3 || !kw_redis_text(reply->element[2])) return;
-    struct kw_arg text = {reply->element[2]->str, reply->element[2]->len}, active = text;
-    bool is_settled = reply->element[1]->integer, is_decided;
-    if (!is_settled && !kw_mover_load_change(mover, text, &is_decided)) return;
-    if (!is_settled) active = kw_arg_of(kw_families_text(mover->from));
+    struct kw_arg active = kw_arg_of(kw_redis_string(reply->element[1])), change = kw_arg_of(reply->element[2]->str);
     kw_mover_record(mover, KW_MOVER_ADOPTING, kw_arg_of("Adopted the key families that the Redis nodes store."), active,
-                    is_settled ? none : text);
+                    change.len ? change : none);
 }
 
 /* Returns the serial of the families that a primary stores, or -1 if it cannot store any now. */
@@ -27,25 +24,27 @@ static long long serial_on(const struct kw_family_mover *mover, const struct kw_
 
 bool kw_mover_reconcile(struct kw_family_mover *mover) {
     const struct kw_map *map = kw_meta_state_map(kw_mover_state(mover));
-    uint64_t version = kw_mover_version(mover, KW_FAMILIES_ROW);
+    uint64_t change = kw_mover_version(mover, KW_FAMILIES_CHANGE);
+    uint64_t version = change ? change : kw_mover_version(mover, KW_FAMILIES_ROW);
     struct kw_arg lines = kw_mover_value(mover, KW_FAMILIES_ROW);
-    long long newest = 0;
+    long long newest = -1;
     bool differs = false;
     for (unsigned i = 0; i < map->node_count; i++) {
         long long serial = serial_on(mover, &map->nodes[i]);
         differs |= serial >= (lines.len ? 0 : 1) && serial != (long long)version;
         if (serial > newest) newest = serial;
     }
+    if (change && newest <= (long long)change) return newest < 0 && map->node_count > 0;
     kw_family_round_connect(&mover->round, differs);
     bool adopts = newest > (long long)version ||
-                  (newest && newest != (long long)version && !kw_mover_version(mover, KW_FAMILIES_EVENT));
+                  (newest > 0 && newest != (long long)version && !kw_mover_version(mover, KW_FAMILIES_EVENT));
     struct kw_families *active = differs && !adopts && STAILQ_EMPTY(&mover->queue) ? kw_mover_parse(lines) : NULL;
     for (unsigned i = 0; i < mover->round.count && mover->step == KW_MOVER_IDLE; i++) {
         struct kw_family_shard *shard = &mover->round.shards[i];
         struct kw_node_command call = {0};
         long long serial = serial_on(mover, &shard->primary);
         if (serial < 0 || serial == (long long)version || !kw_control_link_is_up(shard->link)) continue;
-        if (active) kw_mover_send_state(mover, shard, "settled", NULL, active);
+        if (active) kw_mover_send_state(mover, shard, KW_NODES_SETTLED, active);
         kw_failover_query(mover->options.failover, shard->primary.id);
         if (!adopts || serial != newest) continue;
         mover->step = KW_MOVER_ADOPTING;

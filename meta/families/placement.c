@@ -28,6 +28,12 @@ static bool is_filling_up(const struct kw_node_info *info) {
            (info->maxmemory ? info->maxmemory / 100 * OUTGROWN_PERCENT : (long long)OUTGROWN_UNLIMITED_MIB << 20);
 }
 
+const char *kw_learning_tag_on_node(const struct kw_map *map, int node, unsigned slot) {
+    KW_ASSERT(kw_map_owns_slots(map, node));
+    while (map->owner[slot] != node) slot = (slot + 6311) % KW_SLOT_COUNT; /* an odd step visits all slots */
+    return kw_slot_tag(slot);
+}
+
 const char *kw_learning_choose_tag(const struct kw_api *api, const struct kw_families *families, const char *prefix) {
     const struct kw_map *map = kw_api_slot_map(api);
     unsigned slot = kw_slot_of_key(prefix, strlen(prefix));
@@ -45,9 +51,7 @@ const char *kw_learning_choose_tag(const struct kw_api *api, const struct kw_fam
             lowest = load;
         }
     }
-    while (best >= 0 && map->owner[slot] != best)
-        slot = (slot + 6311) % KW_SLOT_COUNT; /* an odd step visits all slots */
-    return kw_slot_tag(slot);
+    return best < 0 ? kw_slot_tag(slot) : kw_learning_tag_on_node(map, best, slot);
 }
 
 /* If the other shards are about as full, the cluster is too small, which is not a family's fault. */

@@ -1,6 +1,7 @@
 /*
- * Undoes a learned family that is filling its shard, or that an operator deletes. Each step releases a share of its
- * jobs, so that no pause is long. Its fixed keys go last.
+ * Undoes a learned family that is filling its shard, or that an operator deletes. The keys that stay on that
+ * shard exist twice during a change, so each step releases only the share of the jobs that fits. Its fixed keys go
+ * last.
  */
 #include <stdio.h>
 
@@ -33,9 +34,8 @@ static struct kw_families *edit_undo(void *ctx, const struct kw_families *from, 
 
 static kw_family_done_fn on_undone;
 
-/* One large job must not keep the others on a shard that is filling up. */
 static uint64_t step_limit_ms(const struct kw_learning_job *job) {
-    return job->pending || (job->step == 1 && job->share > 0) ? KW_FAMILIES_PAUSE_MS : KW_LEARNING_PAUSE_MS;
+    return job->pending ? KW_FAMILIES_PAUSE_MS : KW_LEARNING_PAUSE_MS;
 }
 
 static void undo(struct kw_learning_job *job, uint64_t max_pause_ms, uint64_t min_shard_bytes) {
@@ -47,16 +47,16 @@ static void undo(struct kw_learning_job *job, uint64_t max_pause_ms, uint64_t mi
 /* If even the smallest step takes too long, only an operator's request goes on. */
 static void on_undone(void *ctx, const struct kw_family_outcome *outcome) {
     struct kw_learning_job *job = ctx;
-    bool is_large = outcome->status != KW_FAMILY_FAILED && outcome->needs_force;
+    bool is_large = outcome->status == KW_FAMILY_TOO_LARGE;
     unsigned moved = job->step < job->share ? job->step : job->share;
     if (!outcome->error && job->step <= job->share) {
         job->has_narrowed = true;
-        if (outcome->pause_ms < step_limit_ms(job) * 2 / 3) job->step += job->step / 3 + 1;
+        job->step *= 2;
         undo(job, step_limit_ms(job), 0);
     } else if (is_large && job->share > 0 && job->step > 1) {
         job->step = moved / 4 + 1 < job->step ? moved / 4 + 1 : 1;
         undo(job, step_limit_ms(job), 0);
-    } else if (is_large && job->pending) {
+    } else if (is_large && outcome->needs_force && job->pending) {
         undo(job, 0, 0);
     } else {
         kw_learning_job_end(job, outcome);

@@ -11,6 +11,7 @@
 #include "meta/failover/failover.h"
 #include "meta/families/learning.h"
 #include "meta/migration/migrator.h"
+#include "meta/migration/server_atomic_migration.h"
 #include "meta/state/operations.h"
 
 struct plan {
@@ -45,7 +46,7 @@ static void plan_init(struct plan *plan, struct kw_api *api) {
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->nodes[i].primary && !map->nodes[i].failed) (void)shard_of(plan, i);
     }
-    for (unsigned i = 0; i < plan->count; i++) kw_migration_colocated_slots(api->migration, &plan->shards[i].colocated);
+    for (unsigned i = 0; i < plan->count; i++) kw_migration_colocated_slots(api->migration, &plan->shards[i].avoided);
 }
 
 static void plan_deinit(struct plan *plan) {
@@ -99,19 +100,34 @@ static bool can_start(struct kw_api_call *call, struct plan *plan) {
 
 /* ---- replies */
 
+/* Returns how large keys will move. An atomic migration can still fall back once the nodes are queried. */
+static const char *expected_method(const struct kw_api *api, const struct kw_map *map,
+                                   const struct kw_migration_transfer *transfer) {
+    const struct kw_probe *source = kw_failover_probe(api->failover, transfer->from);
+    const struct kw_probe *target = kw_failover_probe(api->failover, transfer->to);
+    if (!source || !target || !source->info.has_module || (target->info_ms && !target->info.has_module)) return "whole";
+    if (kw_atomic_is_supported(api->failover, map, transfer->from, transfer->to)) return "atomic";
+    return target->info.valkey[0] ? "some-parts-in-open-slot" : "parts";
+}
+
 static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
     kw_str_resp_array(call->out, plan->op.transfer_count);
     for (unsigned i = 0; i < plan->op.transfer_count; i++) {
         const struct kw_migration_transfer *transfer = &plan->op.transfers[i];
         struct kw_str slots = {0};
+        char hold[KW_MIGRATION_HOLD_SIZE];
         kw_slot_set_print(&slots, &transfer->slots);
-        kw_str_resp_map(call->out, call->resp, 4);
+        kw_str_resp_map(call->out, call->resp, 7);
         kw_str_resp_named_text(call->out, "from",
                                kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->from)]).text);
         kw_str_resp_named_text(call->out, "to",
                                kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->to)]).text);
         kw_str_resp_named_int(call->out, "slot_count", kw_slot_set_count(&transfer->slots));
         kw_str_resp_named_text(call->out, "slots", slots.data);
+        kw_str_resp_named_text(call->out, "method", expected_method(call->api, plan->map, transfer));
+        kw_str_resp_named_int(call->out, "large_key_bytes",
+                              call->api->options.settings->migration.max_block_ms * KW_MIGRATION_BYTES_PER_MS);
+        kw_str_resp_named_text(call->out, "hold", kw_migration_find_hold(hold, plan->map, transfer) ? hold : "");
         kw_str_deinit(&slots);
     }
 }
@@ -163,6 +179,21 @@ static bool is_new_request(struct kw_api_call *call) {
 
 /* ---- commands */
 
+static bool parse_ranges(struct kw_api_call *call, const struct kw_arg *arg, struct kw_slot_set *slots) {
+    const char *end = arg->data + arg->len;
+    if (kw_slot_set_parse(slots, arg->data, end) == end && kw_slot_set_count(slots)) return true;
+    return KW_API_REJECT(call->out, "ERR invalid slot ranges '%.*s'. Use a list such as 0-99,200", kw_api_echo_len(arg),
+                         arg->data);
+}
+
+static bool parse_avoided(struct kw_api_call *call, struct plan *plan, const struct kw_arg *arg) {
+    struct kw_slot_set slots = {0};
+    if (!parse_ranges(call, arg, &slots)) return false;
+    kw_migration_colocated_slots(call->api->migration, &slots);
+    for (unsigned i = 0; i < plan->count; i++) plan->shards[i].avoided = slots;
+    return true;
+}
+
 /* Parses the two arguments of WEIGHT: node and weight. Returns false after writing an error. */
 static bool parse_weight(struct kw_api_call *call, struct plan *plan, const struct kw_arg *args) {
     struct kw_rebalance_shard *shard = find_shard(call, plan, &args[0]);
@@ -175,7 +206,7 @@ static bool parse_weight(struct kw_api_call *call, struct plan *plan, const stru
                          kw_api_echo_len(&args[1]), args[1].data);
 }
 
-/* REBALANCE [WITHOUT node ...] [WEIGHT node weight ...] [LARGE] [DRYRUN] */
+/* REBALANCE [WITHOUT node ...] [WEIGHT node weight ...] [AVOID ranges] [DRYRUN] */
 static void handle_rebalance(struct kw_api_call *call) {
     struct plan plan;
     if (!is_new_request(call)) return;
@@ -186,8 +217,8 @@ static void handle_rebalance(struct kw_api_call *call) {
         if (kw_arg_is(arg, "weight") && i + 2 < call->arg_count) {
             ok = parse_weight(call, &plan, arg + 1);
             i += 2;
-        } else if (kw_arg_is(arg, "large")) {
-            plan.op.large = true;
+        } else if (kw_arg_is(arg, "avoid") && i + 1 < call->arg_count) {
+            ok = parse_avoided(call, &plan, &call->args[++i]);
         } else if (kw_arg_is(arg, "dryrun")) {
             plan.dry_run = true;
         } else if (kw_arg_is(arg, "without")) {
@@ -236,12 +267,7 @@ static bool parse_slot_count(struct kw_api_call *call, struct plan *plan, const 
 static bool parse_slot_ranges(struct kw_api_call *call, struct plan *plan, const struct kw_arg *args) {
     struct kw_rebalance_shard *from, *to;
     struct kw_slot_set slots = {0}, others;
-    const char *end = args[1].data + args[1].len;
-    if (kw_slot_set_parse(&slots, args[1].data, end) != end || !kw_slot_set_count(&slots)) {
-        return KW_API_REJECT(call->out, "ERR invalid slot ranges '%.*s'. Use a list such as 0-99,200",
-                             kw_api_echo_len(&args[1]), args[1].data);
-    }
-    if (!parse_source_target(call, plan, args + 2, &from, &to)) return false;
+    if (!parse_ranges(call, &args[1], &slots) || !parse_source_target(call, plan, args + 2, &from, &to)) return false;
     others = slots;
     kw_slot_set_subtract(&others, &from->slots);
     if (kw_slot_set_count(&others)) {
@@ -268,26 +294,27 @@ static bool check_direction(struct kw_api_call *call, const struct kw_migration_
     return true;
 }
 
-/* RESHARD (number | SLOTS ranges) FROM node TO node [SLOTS ranges FROM node TO node ...] [LARGE] [DRYRUN] */
+/* RESHARD (number | SLOTS ranges) FROM node TO node [SLOTS ranges FROM node TO node ...] [AVOID ranges] [DRYRUN] */
 static void handle_reshard(struct kw_api_call *call) {
     enum { COUNT_ARGC = 5, SLOTS_ARGC = 6 };
     struct plan plan;
     if (!is_new_request(call)) return;
     plan_init(&plan, call->api);
-    bool named = kw_arg_is(&call->args[0], "slots"), ok = named || parse_slot_count(call, &plan, call->args);
+    bool named = kw_arg_is(&call->args[0], "slots"), ok = true;
     for (size_t i = named ? 0 : COUNT_ARGC; ok && i < call->arg_count; i++) {
         const struct kw_arg *arg = &call->args[i];
-        if (named && kw_arg_is(arg, "slots") && i + SLOTS_ARGC <= call->arg_count) {
+        if (kw_arg_is(arg, "slots") && i + SLOTS_ARGC <= call->arg_count) {
             ok = parse_slot_ranges(call, &plan, arg);
             i += SLOTS_ARGC - 1;
-        } else if (kw_arg_is(arg, "large")) {
-            plan.op.large = true;
+        } else if (kw_arg_is(arg, "avoid") && i + 1 < call->arg_count) {
+            ok = parse_avoided(call, &plan, &call->args[++i]);
         } else if (kw_arg_is(arg, "dryrun")) {
             plan.dry_run = true;
         } else {
             ok = kw_api_syntax_error(call);
         }
     }
+    ok = ok && (named || parse_slot_count(call, &plan, call->args));
     if (ok && check_direction(call, &plan.op) && can_start(call, &plan)) show_or_submit(call, &plan);
     plan_deinit(&plan);
 }
@@ -343,8 +370,8 @@ static const struct kw_api_command commands[] = {
     {"keyway|cancel", 3, KW_API_WRITE, KW_API_RERUN, handle_control, CANCEL, "move", "Cancel the slot migration. Partially migrated slots are completed first."},
     {"keyway|pace", 5, KW_API_WRITE, KW_API_NO_ID, handle_pace, 0, "<p99-us> <quiet-us> <waiting-percent>", "Report a proxy's current and baseline p99 latency and its client wait time, so that the leader can throttle a slot migration."},
     {"keyway|pause", 3, KW_API_WRITE, KW_API_RERUN, handle_control, PAUSE, "move", "Pause the slot migration until KEYWAY RESUME."},
-    {"keyway|rebalance", -2, KW_API_WRITE, KW_API_RERUN, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. LARGE includes slots whose migration can block a node. DRYRUN only returns the plan."},
-    {"keyway|reshard", -7, KW_API_WRITE, KW_API_RERUN, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
+    {"keyway|rebalance", -2, KW_API_WRITE, KW_API_RERUN, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [AVOID <ranges>] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. AVOID lists slots to choose last. DRYRUN only returns the plan."},
+    {"keyway|reshard", -7, KW_API_WRITE, KW_API_RERUN, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [AVOID <ranges>] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
     {"keyway|resume", 3, KW_API_WRITE, KW_API_RERUN, handle_control, RESUME, "move", "Resume a paused slot migration."},
     {"keyway|together", -4, KW_API_WRITE, KW_API_NO_ID, handle_affinity, 0, "<slot> <anchor> [<has-queue>]", "Report that two slots are often used together, so that the leader can migrate the first to the anchor's shard. The slots of a queue that it is about to learn stay where they are."},
 };

@@ -280,20 +280,17 @@ static bool formats_differ(const struct kw_migration *mig) {
     return false;
 }
 
-/*
- * Returns why the transfer must open no window, or NULL. A stale claim to exactly a shard's slots only demotes its
- * primary. Any other claim makes the servers delete keys.
- */
-static const char *find_hold(struct kw_migration *mig, const struct kw_migration_transfer *transfer) {
-    const struct kw_map *map = kw_migration_map(mig);
+/* A stale claim to exactly a shard's slots only demotes its primary. Any other claim makes the servers delete keys. */
+const char *kw_migration_find_hold(char out[KW_MIGRATION_HOLD_SIZE], const struct kw_map *map,
+                                   const struct kw_migration_transfer *transfer) {
     const struct kw_map_node *node = kw_map_find_replaced(map, kw_handover_primary(map, transfer->from));
     if (!node) node = kw_map_find_replaced(map, kw_handover_primary(map, transfer->to));
     if (!node) return NULL;
-    snprintf(mig->hold, sizeof(mig->hold),
+    snprintf(out, KW_MIGRATION_HOLD_SIZE,
              "the former primary %s:%u has not rejoined its shard. Start it, or make sure that it stays down and run "
              "`keyway-cli node remove %s:%u`",
              node->host, node->port, node->host, node->port);
-    return mig->hold;
+    return out;
 }
 
 /* A restore sends each key to the primary that owned its slot at the start. */
@@ -315,7 +312,7 @@ static void plan_affinity(struct kw_migration *mig) {
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
     if (now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || !may_start_automatic(mig)) return;
     if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op) &&
-        !find_hold(mig, op.transfers)) {
+        !kw_migration_find_hold(mig->hold, kw_migration_map(mig), op.transfers)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");
         start_automatic(mig, &op);
@@ -347,7 +344,7 @@ static void evaluate(uv_timer_t *timer) {
         .target_lacks_module = kw_failover_lacks_module(mig->options.failover, mig->to.id),
         .families_pending = kw_families_delay_slots(kw_migration_state(mig), target),
         .formats_differ = runs && op->step == KW_MIGRATION_READY && formats_differ(mig),
-        .hold = runs ? find_hold(mig, op->transfers) : NULL,
+        .hold = runs ? kw_migration_find_hold(mig->hold, kw_migration_map(mig), op->transfers) : NULL,
         .owned = runs && target_owns(mig),
         .failover = mig->failover != 0,
         .target_failover = mig->failover && kw_migration_is_replaced(mig, &mig->to),

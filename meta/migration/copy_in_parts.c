@@ -1,7 +1,7 @@
 /*
  * STAGE, COPY, UNSTAGE and DISCARD, and LOCK and SEND for large keys. The source sends each part directly to the
  * target, and the leader passes only the acknowledgments. docs/decisions/0029-copy-in-parts.md describes the protocol,
- * and lua/scripts/migration/parts/ has the nodes' side.
+ * and module/mover/slot_copies.c has the nodes' side.
  */
 #include <string.h>
 
@@ -10,11 +10,12 @@
 #include "cluster/redis_reply.h"
 #include "meta/migration/internal.h"
 
-enum { STATUS, PART_ID, COST, CHANGE_COST, REPLY_FIELDS }; /* of send.lua */
+enum { STATUS, PART_ID, COST, CHANGE_COST, REPLY_FIELDS }; /* of send_part.lua */
 enum { REPLICA_WAIT_MS = 100 };
 
 bool kw_parts_are_supported(const struct kw_migration *mig) {
-    return kw_migration_probe(mig, &mig->from)->info.has_module && !mig->parts.has_failed;
+    return kw_migration_probe(mig, &mig->from)->info.has_module && kw_migration_probe(mig, &mig->to)->info.has_module &&
+           !mig->parts.has_failed;
 }
 
 static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
@@ -32,51 +33,54 @@ static void wait_for_replicas(struct kw_migration *mig) {
 /* ---- before the window opens */
 
 /*
- * A node writes to another node's slot only while it imports that slot. It imports from itself here, so that proxies do
- * not take the slot for an open one.
+ * A node runs commands in another node's slot only while it imports that slot. It imports from itself here, so that
+ * proxies do not take the slot for an open one.
  *
  * Valkey claims an importing slot, which makes the source delete its keys, once the node in the mark is a primary that
  * does not claim it. That can be a source without a lease, or the former primary of a replica that has inherited the
- * mark. Valkey therefore gets large keys only after the slot has opened, like those that were not measured.
+ * mark. Valkey therefore gets no mark (module/mover/foreign_keys.h), and some types only after the slot has opened.
  */
 void kw_parts_stage(struct kw_migration *mig) {
     mig->parts.has_ack = false;
-    mig->parts.outcome = kw_migration_is_valkey(mig, &mig->to) ? KW_COPY_NONE : KW_COPY_RUNNING;
-    if (mig->parts.outcome == KW_COPY_NONE) return;
+    mig->parts.outcome = KW_COPY_RUNNING;
     kw_migration_assign_unknown_slots(mig);
+    if (kw_migration_is_valkey(mig, &mig->to)) return;
     kw_migration_command(mig, &mig->to, kw_migration_check_reply, "CLUSTER SETSLOT %d IMPORTING %s", mig->parts.slot,
                          mig->to.id);
 }
 
 /* No client may reach the target before ACCEPT. */
 void kw_parts_unstage(struct kw_migration *mig) {
+    if (kw_migration_is_valkey(mig, &mig->to)) return;
     kw_migration_command(mig, &mig->to, kw_migration_check_reply, "CLUSTER SETSLOT %d STABLE", mig->parts.slot);
 }
 
 void kw_parts_delete_copies(struct kw_migration *mig) {
     const struct kw_slot_set *window = &mig->op.window;
-    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts_discard, 0);
+    if (!kw_migration_probe(mig, &mig->to)->info.has_module) return;
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts, 0);
+    kw_node_command_text(&call, "DISCARD");
+    kw_node_command_text(&call, mig->from.id);
     for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1))
-        kw_node_command_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
-    kw_migration_send_asking(mig, &call, kw_migration_check_reply);
+        kw_node_command_number(&call, slot);
+    kw_migration_send_call(mig, &mig->to, &call, kw_migration_check_reply);
 }
 
 /* The source may be down. It stops following by itself. */
 void kw_parts_discard(struct kw_migration *mig) {
     mig->parts.lacks_memory |= kw_migration_is_full(&kw_migration_probe(mig, &mig->to)->info);
-    kw_parts_stage(mig);
-    if (mig->parts.outcome == KW_COPY_NONE) return;
     kw_parts_delete_copies(mig);
     wait_for_replicas(mig);
     kw_parts_unstage(mig);
-    (void)kw_control_link_command(mig->from.link, NULL, NULL, 2, (const char *[]){"KW.FOLLOW", "START"}, NULL);
+    (void)kw_control_link_command(mig->from.link, NULL, NULL, 4, (const char *[]){"KW.PARTS", "START", mig->to.id, "0"},
+                                  NULL);
 }
 
 /* ---- one part */
 
 /* A part can be repeated, so a busy node need not restart the window. */
 static bool is_late(const redisReply *reply) {
-    return kw_redis_is_error(reply, "ERR too late") || kw_redis_is_error(reply, "IOERR");
+    return kw_redis_is_error(reply, "ERR too late");
 }
 
 /*
@@ -104,9 +108,19 @@ static bool on_applied(struct kw_migration *mig, const redisReply *reply) {
     return true;
 }
 
+static const char *mode_of(const struct kw_migration *mig) {
+    if (mig->op.step == KW_MIGRATION_STAGING && kw_migration_is_valkey(mig, &mig->to)) return "foreign";
+    if (mig->step.action == KW_MIGRATION_COPY) return mig->progress.batch == KW_BATCH_LOCKED ? "finish" : "follow";
+    return mig->step.action == KW_MIGRATION_LOCK ? "lock" : "commit";
+}
+
 static void apply(struct kw_migration *mig) {
-    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts_apply, 0);
-    kw_node_command_arg(&call, kw_slot_tag((unsigned)mig->parts.slot), KW_SLOT_TAG_LEN);
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts, 0);
+    kw_node_command_text(&call, "APPLY");
+    kw_node_command_text(&call, mig->from.id);
+    kw_node_command_number(&call, mig->parts.slot);
+    kw_node_command_text(&call, mode_of(mig));
+    kw_node_command_text(&call, mig->parts.sent_id);
     mig->parts.source_us = kw_clock_us() - mig->step_started_us;
     kw_control_link_cork(mig->to.link, true);
     kw_migration_send_asking(mig, &call, on_applied);
@@ -126,11 +140,8 @@ static void install(struct kw_migration *mig, const redisReply *reply) {
 static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_parts *parts = &mig->parts;
     if (!kw_migration_can_continue(mig, &mig->to) || parts->slot < 0) return false;
-    if (!kw_migration_check_reply(mig, reply) || kw_redis_len(reply) < REPLY_FIELDS) {
-        if (!is_late(reply) || mig->step.action == KW_MIGRATION_LOCK) return false;
-        apply(mig); /* the source is not blocked again until the target responds */
-        return true;
-    }
+    if (!kw_migration_check_reply(mig, reply) || kw_redis_len(reply) < REPLY_FIELDS)
+        return is_late(reply) && mig->step.action != KW_MIGRATION_LOCK;
     const redisReply *status = reply->element[STATUS];
     parts->is_ready = kw_redis_text_is(status, "ready");
     if (parts->is_ready || kw_redis_text_is(status, "more")) {
@@ -150,11 +161,6 @@ static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
     return true;
 }
 
-static const char *mode_of(const struct kw_migration *mig) {
-    if (mig->step.action == KW_MIGRATION_COPY) return mig->progress.batch == KW_BATCH_LOCKED ? "finish" : "follow";
-    return mig->step.action == KW_MIGRATION_LOCK ? "lock" : "commit";
-}
-
 void kw_parts_send(struct kw_migration *mig) {
     struct kw_migration_parts *parts = &mig->parts;
     KW_ASSERT(parts->slot >= 0);
@@ -167,7 +173,8 @@ void kw_parts_send(struct kw_migration *mig) {
         apply(mig);
         return;
     }
-    struct kw_node_command call = kw_migration_migrate_script(mig, kw_lua_migration_parts_send, false);
+    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_send_part);
+    kw_node_command_text(&call, mig->to.id);
     kw_node_command_text(&call, mode_of(mig));
     kw_node_command_number(&call, parts->slot);
     kw_node_command_arg(&call, kw_slot_tag((unsigned)parts->slot), KW_SLOT_TAG_LEN);

@@ -165,21 +165,16 @@ static unsigned migrate_ms(const struct kw_migration *mig) {
     return mig->expire_ms / 2 - KW_MIGRATION_EXPIRE_MS / 6;
 }
 
-struct kw_node_command kw_migration_migrate_script(struct kw_migration *mig, const char *script, bool is_large) {
+/* See lua/scripts/migration/send.lua for the arguments. */
+static void send_batch(struct kw_migration *mig, kw_migration_reply_fn *fn) {
+    const struct kw_migration_sending *sending = &mig->sending;
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
-    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, script);
+    bool is_large = sending->largest_bytes > LARGE_BYTES;
+    struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_send);
     kw_node_command_text(&call, target->host);
     kw_node_command_number(&call, target->port);
     append_login(&call, mig->options.auth);
     kw_node_command_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : migrate_ms(mig));
-    return call;
-}
-
-/* See lua/scripts/migration/send.lua for the arguments. */
-static void send_batch(struct kw_migration *mig, kw_migration_reply_fn *fn) {
-    const struct kw_migration_sending *sending = &mig->sending;
-    struct kw_node_command call =
-        kw_migration_migrate_script(mig, kw_lua_migration_send, sending->largest_bytes > LARGE_BYTES);
     kw_node_command_number(&call, sending->keeps_values);
     kw_node_command_number(&call, sending->target_holds);
     kw_node_command_number(&call, sending->ticket);

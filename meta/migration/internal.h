@@ -95,6 +95,7 @@ struct kw_migration {
     uint64_t step_started_us, phase_started_ms;
     unsigned expire_ms;      /* of its scripts; never shrinks during an operation */
     unsigned long long keys; /* migrated so far in this window */
+    unsigned slot_us;        /* how long TAKE blocks the target per slot, as a moving average; 0: unknown */
     struct kw_pace pace;
     struct kw_migration_sending sending;
     struct kw_migration_parts parts;
@@ -106,11 +107,11 @@ struct kw_migration {
     unsigned measure_cursor, window_keys;    /* from MEASURE: next slot to measure; keys in the window */
     enum kw_migration_fallback fallback;     /* from MEASURE: why the servers' atomic migration cannot be used */
     char why[KW_MIGRATION_WHY_SIZE];
-    bool reconnected;                       /* a primary may have restarted since the last evaluation */
-    bool confirmed;                         /* the step has achieved its goal, and need not be repeated */
-    uint64_t epoch;                         /* from SETTLE: the target's epoch */
-    const char *alarm;                      /* static, `hold` or stall.reason; NULL: none */
-    char hold[2 * KW_TOPO_ADDR_SIZE + 256]; /* see kw_migration_input */
+    bool reconnected;                  /* a primary may have restarted since the last evaluation */
+    bool confirmed;                    /* the step has achieved its goal, and need not be repeated */
+    uint64_t epoch;                    /* from SETTLE: the target's epoch */
+    const char *alarm;                 /* static, `hold` or stall.reason; NULL: none */
+    char hold[KW_MIGRATION_HOLD_SIZE]; /* see kw_migration_input */
     struct kw_migration_stall stall;
     struct kw_migration_peer *replying; /* the sender of the latest reply */
     struct kw_slot_set automatic;       /* slots that are migrating automatically, for affinity */
@@ -141,9 +142,9 @@ static inline bool kw_migration_is_replaced(const struct kw_migration *mig, cons
     return kw_meta_state_failover(kw_migration_state(mig), peer->id, &(struct kw_failover_op){0});
 }
 
-/* Returns the bytes that a node may migrate at once. With compression and two writes, it copies about 25 KB per ms. */
+/* Returns the bytes that a node may migrate at once. */
 static inline long long kw_migration_max_bytes(const struct kw_migration *mig) {
-    return mig->options.settings->migration.max_block_ms * 25 * 1024;
+    return mig->options.settings->migration.max_block_ms * KW_MIGRATION_BYTES_PER_MS;
 }
 
 /* Returns how many keys of a slot are measured. They cannot be paged, so that takes one call. */
@@ -250,8 +251,6 @@ void kw_migration_begin_window(struct kw_migration *mig);
 void kw_migration_accept_window(struct kw_migration *mig);
 /* Tells the target who owns the window's slots, if it does not know (repair.c). */
 void kw_migration_assign_unknown_slots(struct kw_migration *mig);
-/* Starts a script call on the source with the arguments of migrate.lua (copy_key_batches.c). */
-struct kw_node_command kw_migration_migrate_script(struct kw_migration *mig, const char *script, bool is_large);
 
 /* ---- copy_in_parts.c */
 

@@ -9,12 +9,13 @@
 
 #include <uv.h>
 
-#include "cluster/migration/slot_set.h"
+#include "cluster/migration/operation_record.h"
 #include "cluster/migration/throttle.h"
 #include "cluster/nodes/control_link.h"
 #include "meta/settings/settings.h"
 
 struct kw_failover;
+struct kw_map;
 struct kw_migrator;
 struct kw_raft_node;
 
@@ -35,6 +36,11 @@ const char *kw_migration_alarm(const struct kw_migrator *migrator);
 bool kw_migration_is_failing(const struct kw_migrator *migrator);
 /* Returns the keys migrated in the open windows. The record counts those of earlier windows. */
 unsigned long long kw_migration_keys(const struct kw_migrator *migrator);
+
+enum { KW_MIGRATION_HOLD_SIZE = 2 * KW_TOPO_ADDR_SIZE + 256 };
+/* Returns NULL if the transfer may open a window. Otherwise, returns `out` with the reason and the fix. */
+const char *kw_migration_find_hold(char out[KW_MIGRATION_HOLD_SIZE], const struct kw_map *map,
+                                   const struct kw_migration_transfer *transfer);
 
 /* Closes the migration. The memory is freed from the loop. */
 void kw_migration_close(struct kw_migrator *migrator);

@@ -290,14 +290,14 @@ static void repair_libraries(struct kw_migration *mig) {
 /* ---- choosing atomic migration */
 
 /* The replicas count too, because the job's own commands are replicated. */
-static bool servers_support_it(const struct kw_migration *mig) {
-    const struct kw_map *map = kw_migration_map(mig);
-    int source = kw_map_find(map, mig->from.id), target = kw_map_find(map, mig->to.id);
+bool kw_atomic_is_supported(struct kw_failover *failover, const struct kw_map *map, const char *from, const char *to) {
+    const struct kw_probe *first = kw_failover_probe(failover, from);
+    int source = kw_map_find(map, from), target = kw_map_find(map, to);
     for (unsigned i = 0; i < map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_probe(mig->options.failover, map->nodes[i].id);
+        const struct kw_probe *probe = kw_failover_probe(failover, map->nodes[i].id);
         int primary = map->nodes[i].primary_index;
         if ((primary != source && primary != target) || !probe || !probe->info_ms) continue;
-        bool same_product = (probe->info.valkey[0] != '\0') == kw_migration_is_valkey(mig, &mig->from);
+        bool same_product = (probe->info.valkey[0] != '\0') == (first && first->info.valkey[0]);
         if (!same_product || !kw_release_migrates_atomically(&probe->info)) return false;
     }
     return true;
@@ -333,7 +333,8 @@ static void check_subscribers(struct kw_migration *mig) {
 }
 
 void kw_atomic_check(struct kw_migration *mig) {
-    mig->fallback = servers_support_it(mig) ? KW_FALLBACK_NONE : KW_FALLBACK_RELEASE;
+    bool is_supported = kw_atomic_is_supported(mig->options.failover, kw_migration_map(mig), mig->from.id, mig->to.id);
+    mig->fallback = is_supported ? KW_FALLBACK_NONE : KW_FALLBACK_RELEASE;
     if (kw_slot_set_count(&mig->automatic)) fall_back(mig, KW_FALLBACK_AUTOMATIC);
     if (mig->atomic_state.failures >= FAILURES_MAX) fall_back(mig, KW_FALLBACK_FAILURES);
     if (mig->fallback) return;
@@ -482,7 +483,8 @@ static bool on_guarded(struct kw_migration *mig, const redisReply *reply) {
 
 static void start_job(struct kw_migration *mig) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
-    if (obstacle_of(&window->source) || obstacle_of(&window->target) || !servers_support_it(mig)) {
+    if (obstacle_of(&window->source) || obstacle_of(&window->target) ||
+        !kw_atomic_is_supported(mig->options.failover, kw_migration_map(mig), mig->from.id, mig->to.id)) {
         cancel_job(mig, "a node does not allow it");
     } else if (window->source.busy || window->target.busy) {
         kw_migration_record_stall(mig, false, "a primary is saving a snapshot or migrating other slots");

@@ -11,6 +11,8 @@
 #include "cluster/nodes/node_info.h"
 #include "cluster/topology/topology.h"
 
+struct kw_failover;
+struct kw_map;
 struct kw_migration;
 
 enum kw_atomic_job_state { KW_JOB_NONE, KW_JOB_RUNNING, KW_JOB_COMMITTED, KW_JOB_FAILED, KW_JOB_STATES };
@@ -53,6 +55,8 @@ struct kw_atomic_state {
     struct kw_str libraries, latest; /* owned; the source's function libraries before and after the job */
 };
 
+/* Returns true if the shards of these two primaries run a release with atomic migration. Needs no step. */
+bool kw_atomic_is_supported(struct kw_failover *failover, const struct kw_map *map, const char *from, const char *to);
 /* MEASURE: sets mig->fallback for the next window. Replies to this step may set it later. */
 void kw_atomic_check(struct kw_migration *mig);
 /*

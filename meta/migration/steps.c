@@ -519,6 +519,15 @@ static bool on_ping(struct kw_migration *mig, const redisReply *reply) {
     return ok;
 }
 
+static bool on_taken(struct kw_migration *mig, const redisReply *reply) {
+    long long took_us = kw_redis_int(reply, -1), slots = kw_slot_set_count(&mig->op.window);
+    if (took_us >= 0 && slots > 1) {
+        unsigned slot_us = (unsigned)(took_us / slots) + 1;
+        mig->slot_us = mig->slot_us ? (mig->slot_us + slot_us) / 2 : slot_us;
+    }
+    return kw_migration_check_reply(mig, reply);
+}
+
 /* This raises the target's epoch, so it needs a deadline (deadline.h). On Valkey, a prompt PING reply has to suffice.
  */
 void kw_migration_claim_slots(struct kw_migration *mig) {
@@ -529,7 +538,7 @@ void kw_migration_claim_slots(struct kw_migration *mig) {
     struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_take, 0);
     kw_node_command_text(&call, mig->to.id);
     append_slots(&call, &mig->op.window);
-    kw_migration_send_call(mig, &mig->to, &call, kw_migration_check_reply);
+    kw_migration_send_call(mig, &mig->to, &call, on_taken);
 }
 
 /* Bumps the target's epoch if needed, because the higher epoch wins when two nodes claim a slot. */

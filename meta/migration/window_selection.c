@@ -1,7 +1,6 @@
 /*
- * MEASURE: selects the slots of the next window, and skips those whose migration would block a node for too long. Slots
- * are measured in chunks, because measuring blocks the node. A larger window needs fewer records, but clients are
- * redirected for migrated keys until it completes.
+ * MEASURE: selects the slots of the next window. Slots are measured in chunks, because measuring blocks the node. A
+ * larger window needs fewer records, but clients are redirected for migrated keys until it completes.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -11,10 +10,10 @@
 #include "meta/migration/internal.h"
 
 enum {
+    SLOTS_MIN = 32,
     SLOTS_MAX = 256,
     SLOTS_VALKEY = 128, /* Valkey waits for its replicas on each SETSLOT */
     KEYS_MAX = 5000,
-    DATABASE_KEYS_MAX = 50000,
     AUTOMATIC_KEYS_MAX = 10000, /* beyond this, migrating costs more than co-location saves */
     CHUNK_SLOTS = 128,
     CHUNK_KEYS = 800,
@@ -48,7 +47,10 @@ static unsigned max_slots(const struct kw_migration *mig) {
         unsigned limit = max_slots_at_once(mig);
         return share * share < limit ? share * share : limit;
     }
-    return kw_migration_is_valkey(mig, &mig->to) ? SLOTS_VALKEY : SLOTS_MAX;
+    if (kw_migration_is_valkey(mig, &mig->to)) return SLOTS_VALKEY;
+    /* Redis runs a step's SETSLOT commands without a break. On 7.0, the module reads INFO twice for each of them. */
+    long long slots = mig->slot_us ? mig->options.settings->migration.max_block_ms * 1000 / mig->slot_us : 0;
+    return slots < SLOTS_MIN ? SLOTS_MIN : slots > SLOTS_MAX ? SLOTS_MAX : (unsigned)slots;
 }
 
 /* Estimates from the source's average key how many keys fit in an atomic window, and in the target's free memory. */
@@ -96,50 +98,35 @@ static bool has_room(const struct kw_migration *mig, long long bytes) {
                                                                    .used_memory = target->info.used_memory + bytes});
 }
 
-/*
- * Adds a slot to the window, or skips it if a key would block the nodes for too long. Also skips large numbered
- * databases, whose scripts must wait during a migration. `row` is from measure.lua.
- */
+/* Adds a slot to the window, skips it, or leaves it for the next window. `row` is from measure.lua. */
 static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *const *row) {
-    long long keys = row[1]->integer, bytes = row[2]->integer;
-    unsigned database = kw_namespace_database_of(row[4]->str, row[4]->len);
+    long long keys = row[1]->integer, bytes = row[2]->integer, divisible_bytes = row[4]->integer;
+    long long large_bytes = divisible_bytes + (bytes > kw_migration_max_bytes(mig) ? bytes : 0);
+    unsigned database = kw_namespace_database_of(row[3]->str, row[3]->len);
     bool all_sized = keys <= kw_migration_max_measured(mig);
-    bool needs_parts = row[5]->integer > 0;
-    if (all_sized && !needs_parts && bytes <= KW_MIGRATION_KEY_BYTES) kw_slot_set_add(&mig->sending.small, slot);
-    bool large_database = database && keys > DATABASE_KEYS_MAX;
-    if (kw_slot_set_has(&mig->automatic, slot) && (database || needs_parts || keys > AUTOMATIC_KEYS_MAX)) {
+    if (all_sized && !large_bytes && bytes <= KW_MIGRATION_KEY_BYTES) kw_slot_set_add(&mig->sending.small, slot);
+    if (kw_slot_set_has(&mig->automatic, slot) && (database || large_bytes || keys > AUTOMATIC_KEYS_MAX)) {
         kw_slot_set_add(&mig->skipped, slot);
         snprintf(mig->why, sizeof(mig->why), "slot %u holds too much data to be migrated automatically", slot);
         return;
     }
-    if (needs_parts && !has_room(mig, row[5]->integer)) {
+    if (large_bytes && !has_room(mig, large_bytes)) {
         kw_slot_set_add(&mig->skipped, slot);
         snprintf(mig->why, sizeof(mig->why), "%s", KW_MIGRATION_NO_ROOM);
         return;
     }
-    if (mig->op.large || (bytes <= kw_migration_max_bytes(mig) && !large_database)) {
-        if (needs_parts) mig->window_keys = KEYS_MAX; /* which ends the window, because this slot needs its own */
-        if (needs_parts && kw_slot_set_count(&mig->next_window) > 0) return;
-        if (needs_parts) mig->parts.slot = (int)slot;
-        kw_slot_set_add(&mig->next_window, slot);
-        return;
+    /* A slow slot gets its own window, so that the scripts of other slots do not wait for it. */
+    if (divisible_bytes || keys >= KEYS_MAX) {
+        mig->window_keys = KEYS_MAX;
+        if (kw_slot_set_count(&mig->next_window) > 0) return;
     }
-    kw_slot_set_add(&mig->skipped, slot);
-    if (large_database)
-        snprintf(mig->why, sizeof(mig->why),
-                 "slot %u was skipped because it holds database %u with %lld keys, and migrating it would delay "
-                 "scripts for seconds",
-                 slot, database, keys);
-    else
-        snprintf(mig->why, sizeof(mig->why),
-                 "slot %u was skipped because its key '%.100s' (%lld KB) cannot be copied in parts, and would block a "
-                 "node for too long",
-                 slot, row[3]->str, bytes / 1024);
+    if (divisible_bytes) mig->parts.slot = (int)slot;
+    kw_slot_set_add(&mig->next_window, slot);
 }
 
 static bool on_measured(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY && !mig->task.closing;
-    for (size_t i = 0; ok && i + 5 < reply->elements; i += 6) {
+    for (size_t i = 0; ok && i + 4 < reply->elements; i += 5) {
         redisReply *const *row = reply->element + i;
         mig->measure_cursor = (unsigned)row[0]->integer % KW_SLOT_COUNT + 1;
         mig->window_keys += (unsigned)row[1]->integer;
@@ -174,6 +161,8 @@ static void add_slots(struct kw_migration *mig) {
     struct kw_node_command call =
         kw_migration_script(mig, &mig->from, mig->fallback ? kw_lua_migration_measure : kw_lua_migration_count, 0);
     if (mig->fallback) {
+        unsigned limit = max_slots(mig), chosen = kw_slot_set_count(&mig->next_window);
+        if (chosen + chunk > limit) chunk = chosen < limit ? limit - chosen : 0;
         kw_node_command_number(&call, CHUNK_KEYS);
         kw_node_command_number(&call, kw_migration_max_measured(mig));
         kw_node_command_number(&call, kw_migration_max_bytes(mig));

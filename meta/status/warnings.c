@@ -229,10 +229,11 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
     if (text) kw_api_list_printf(list, "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", text);
     text = kw_api_families_alarm(api);
     if (text) {
-        kw_api_list_printf(list,
-                           "The move of a key family is stalled, and its keys are unavailable: %s. The move continues "
-                           "when that shard recovers.",
-                           text);
+        kw_api_list_printf(
+            list,
+            "The move of a key family is stalled, which delays migrations and backups: %s. The move continues "
+            "when that shard recovers.",
+            text);
     }
     if (kw_meta_state_version(kw_api_state(api), KW_META_FAMILIES, KW_RESTORE_KEY)) {
         kw_api_list_printf(list, "A restore has not finished, so the data is incomplete. If `keyway-cli restore` is no "

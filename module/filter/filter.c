@@ -16,7 +16,6 @@
 #include "module/blocked_client_order.h"
 #include "module/families.h"
 #include "module/filter/request.h"
-#include "module/followed_keys.h"
 #include "module/lease/aof_record.h"
 #include "module/lease/divergence.h"
 #include "module/lease/lease.h"
@@ -27,6 +26,7 @@
 #include "module/lib/assert.h"
 #include "module/lib/slots.h"
 #include "module/migration_guards.h"
+#include "module/mover/followed_keys.h"
 #include "module/script_key_names.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
@@ -135,10 +135,11 @@ void kw_filter_settle(void) {
     if (kw_info_error_replies() == deferred.errors) apply(&deferred.effects);
 }
 
+/* Deferring reads INFO twice, which would take most of the time of a script that sets many slots. */
 static void apply_or_defer(const request *r) {
     const effects *e = &r->effects;
     if (!e->is_rejected && !e->reserves && !e->sets_slot && !e->runs_queued_function) return;
-    if (kw_client_has_logged_in(r->command, r->multi)) {
+    if ((entered && e->sets_slot) || kw_client_has_logged_in(r->command, r->multi)) {
         apply(e);
     } else {
         KW_MODULE_ASSERT(!deferred.exists);
@@ -441,5 +442,5 @@ void kw_filter(rm_command *command) {
     if (run_first_stages(&r) == PASS)
         inspect(
             (request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked, .is_large = r.is_large});
-    if (kw_followed_count) kw_follow_note_command(command);
+    if (kw_followed_by) kw_followed_note_command(command);
 }

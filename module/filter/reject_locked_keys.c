@@ -8,9 +8,9 @@
 #include "base/module_version.h"
 #include "module/filter/filter.h"
 #include "module/filter/request.h"
-#include "module/followed_keys.h"
 #include "module/lease/stop_serving.h"
 #include "module/lib/assert.h"
+#include "module/mover/followed_keys.h"
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
@@ -26,12 +26,19 @@ static void reserve(request *r, int slot) {
     r->effects.reserved_slot = slot;
 }
 
-/* The lock of a key that is copied in parts stops only writers, until the source deletes the key. */
-static bool reads_copied_key(const request *r, int slot, rm_string *key) {
-    if (!kw_follow_has_key(kw_text_of(key)) || kw_locks_transaction_hash(slot).length || r->kind != ORDINARY)
-        return false;
+/* The lock of a key that is copied in parts stops only writers. */
+static bool is_locked(const request *r, int slot, rm_string *key) {
+    bool in_script = kw_server_is_in_script();
+    if (r->kind != WHOLE_SLOT && !in_script && !kw_locks_cover_key(slot, key)) return false;
     const kw_command_info *info = kw_catalog_find_at(r->command, 0);
-    return info && !info->may_replicate && !info->is_from_module;
+    if (!info || kw_text_is(info->name, "migrate")) return true;
+    kw_key_use use = {.spans_tag = r->kind == WHOLE_SLOT};
+    use.only_reads = use.spans_tag
+                         ? kw_text_contains(info->name, "_ro")
+                         : !info->may_replicate && (in_script || (r->kind == ORDINARY && !info->is_from_module));
+    use.reads_ttl = use.spans_tag || kw_text_contains(info->name, "ttl") || kw_text_contains(info->name, "expire");
+    if (kw_locks_transaction_hash(slot).length) return !kw_locks_tolerate(slot, kw_text_of(key), use);
+    return use.spans_tag || !use.only_reads || !kw_followed_has_key(kw_text_of(key));
 }
 
 static bool keys_conflict(request *r) {
@@ -43,9 +50,7 @@ static bool keys_conflict(request *r) {
         rm_string *key = r->argv[positions[i]];
         int slot = kw_text_slot(kw_text_of(key));
         if (r->multi && r->multi->slot == KW_NO_SLOT) r->multi->slot = slot;
-        if (kw_fenced) r->slot = slot;
-        if (kw_fenced || !kw_locks_in_slot(slot) || reads_copied_key(r, slot, key)) continue;
-        if (r->kind == WHOLE_SLOT || kw_server_is_in_script() || kw_locks_cover_key(slot, key)) r->slot = slot;
+        if (kw_fenced || (kw_locks_in_slot(slot) && is_locked(r, slot, key))) r->slot = slot;
     }
     rm.Free(positions);
     if (r->slot == KW_NO_SLOT) return false;

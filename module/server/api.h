@@ -100,7 +100,14 @@ enum { RM_CLIENT_IN_MULTI = 1 << 5, RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SL
 enum { RM_LOADING_FROM_PRIMARY = 2, RM_LOADING_ENDED = 3 };
 enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16 };
 enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18 }; /* Redis 7.0 ignores these two */
-enum { RM_TYPE_EMPTY = 0, RM_TYPE_STRING = 1, RM_TYPE_LIST = 2, RM_TYPE_HASH = 3, RM_TYPE_STREAM = 7 };
+enum {
+    RM_TYPE_EMPTY = 0,
+    RM_TYPE_STRING = 1,
+    RM_TYPE_LIST = 2,
+    RM_TYPE_HASH = 3,
+    RM_TYPE_ZSET = 5,
+    RM_TYPE_STREAM = 7
+};
 enum { RM_HASH_EXISTS = 1 << 3, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
 enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_OPTION_VALKEY_MIGRATION = 1 << 5 };
 
@@ -205,6 +212,21 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, rm_free_fn *, long long)              \
     X(int, PublishMessage, rm_context *, rm_string *, rm_string *)                                                     \
     X(int, UnblockClient, rm_blocked *, void *)                                                                        \
+    X(void, FreeDict, rm_context *, rm_dict *)                                                                         \
+    X(void *, DictIteratorStartC, rm_dict *, const char *, void *, size_t)                                             \
+    X(void *, DictNextC, void *, size_t *, void **)                                                                    \
+    X(void, DictIteratorStop, void *)                                                                                  \
+    X(int, ZsetAdd, rm_key *, double, rm_string *, int *)                                                              \
+    X(int, ZsetRem, rm_key *, rm_string *, int *)                                                                      \
+    X(int, ZsetFirstInScoreRange, rm_key *, double, double, int, int)                                                  \
+    X(int, ZsetLastInScoreRange, rm_key *, double, double, int, int)                                                   \
+    X(int, ZsetRangeNext, rm_key *)                                                                                    \
+    X(int, ZsetRangePrev, rm_key *)                                                                                    \
+    X(rm_string *, ZsetRangeCurrentElement, rm_key *, double *)                                                        \
+    X(int, ListPush, rm_key *, int, rm_string *)                                                                       \
+    X(rm_string *, ListPop, rm_key *, int)                                                                             \
+    X(int, StringTruncate, rm_key *, size_t)                                                                           \
+    X(char *, StringDMA, rm_key *, size_t *, int)                                                                      \
     /* Only Redis with atomic slot migration has the last group. */                                                    \
     X(int, ClusterCanAccessKeysInSlot, int)                                                                            \
     X(int, ClusterDisableTrim, rm_context *)                                                                           \

@@ -18,6 +18,7 @@ typedef struct {
     const size_t *positions;
     size_t key_count;
     bool writes, is_top_level, is_resp3;
+    bool has_visited_keys; /* see visit_keys() in cross_slot_copies.c */
 } kw_emulation;
 
 typedef kw_text kw_handler(kw_emulation *e);

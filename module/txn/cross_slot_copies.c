@@ -1,4 +1,6 @@
-/* Handlers for commands that copy, combine or sort entire values. They carry a value to another slot as a DUMP payload.
+/*
+ * Handlers for commands that copy, combine or sort entire values. A payload stands for a value in another slot. It is
+ * the reply to DUMP, or for a large value, an array of its name and a token (large_values.c).
  */
 #include <errno.h>
 #include <math.h>
@@ -6,6 +8,9 @@
 #include <string.h>
 
 #include "module/txn/cross_slot_commands.h"
+
+enum { WHOLE_BYTES_MAX = 1 << 20 }; /* DUMP and RESTORE block a node for about 10 ms each */
+enum { SMALL_BYTES = 16 << 10 };    /* the limit once a hop has copied that much */
 
 /* ---- Temporary keys */
 
@@ -15,13 +20,18 @@ typedef struct {
     int slot;
     unsigned flags;
     long long count;
-    kw_text error; /* the first one, after which nothing runs */
+    kw_text error;    /* the first one, after which nothing runs */
+    kw_buffer copies; /* a list of the large values that it has used */
 } workspace;
 
 static workspace open_workspace(kw_emulation *e, kw_text neighbor, bool is_replicated) {
     if (e->hop->step->flags.read_only) kw_hop_refuse(e->hop, "RESTART"); /* a coordinator can use temporary keys */
-    return (workspace){e, kw_text_slot(neighbor), is_replicated ? 0 : KW_CALL_LOCAL, 0,
-                       e->hop->is_refused ? KW_SUSPENDED : TEXT("")};
+    return (workspace){e,
+                       kw_text_slot(neighbor),
+                       is_replicated ? 0 : KW_CALL_LOCAL,
+                       0,
+                       e->hop->is_refused ? KW_SUSPENDED : TEXT(""),
+                       .copies.arena = e->arena};
 }
 
 static kw_text run_in(workspace *w, kw_list argv) {
@@ -38,8 +48,20 @@ static kw_text temporary_name(const workspace *w, long long number) {
     return kw_slot_key(w->emulation->arena, w->slot, "tmp:", kw_arena_integer(w->emulation->arena, number));
 }
 
-/* Returns a new key that holds the value in a reply to DUMP. The key does not exist if that is a null or empty. */
+/* Returns the name of a large value and its token, or else an empty list. */
+static kw_list parse_large(kw_emulation *e, kw_text payload) {
+    kw_list fields = kw_reply_strings(e->arena, payload);
+    return fields.count == 2 ? fields : (kw_list){0};
+}
+
+/* Returns a key with the value of a payload that has been delivered. It does not exist if that is a null or empty. */
 static kw_text add_temporary(workspace *w, kw_text dump) {
+    kw_list large = parse_large(w->emulation, dump);
+    if (large.count) {
+        kw_text copy = kw_large_name(w->emulation->hop->step, w->slot, large.items[1]);
+        kw_buffer_push(&w->copies, copy);
+        return copy;
+    }
     kw_text name = temporary_name(w, ++w->count), payload = kw_reply_string(dump);
     if (payload.length) run_in(w, LIST(TEXT("RESTORE"), name, TEXT("0"), payload, TEXT("REPLACE")));
     return name;
@@ -47,7 +69,9 @@ static kw_text add_temporary(workspace *w, kw_text dump) {
 
 /* Deletes the keys, and returns the first error, or else `reply`. */
 static kw_text close_workspace(workspace *w, kw_text reply) {
-    for (long long i = 1; i <= w->count && !w->emulation->hop->is_refused; i++)
+    for (size_t i = 0; i < kw_buffer_list(&w->copies).count; i++)
+        (void)w->emulation->hop->step->server->remove(kw_buffer_list(&w->copies).items[i]);
+    for (long long i = 1; i <= w->count; i++)
         (void)kw_emulate_send(w->emulation, LIST(TEXT("UNLINK"), temporary_name(w, i)), w->flags & KW_CALL_LOCAL);
     return w->error.length ? w->error : reply;
 }
@@ -72,65 +96,140 @@ static kw_text size_of(kw_emulation *e, kw_text key, size_t index, const void *d
     return kw_emulate_send(e, LIST(TEXT("MEMORY"), TEXT("USAGE"), key), 0);
 }
 
-/* Returns the reply to DUMP, unless the value is too large. The error then calls the key `name`. */
-static kw_text dump(kw_emulation *e, kw_text key, kw_text name) {
-    long long size = kw_reply_head(size_of(e, key, 0, NULL)).integer, limit = 0;
-    if (kw_text_to_integer(e->hop->max_bytes, &limit) && size <= limit)
-        return kw_emulate_send(e, LIST(TEXT("DUMP"), key), 0);
-    kw_text before = kw_arena_join(e->arena, LIST(TEXT("-CROSSSLOT This command would copy "),
-                                                  kw_arena_integer(e->arena, size), TEXT(" bytes of '")));
+/* ---- Payloads */
+
+static bool can_copy_in_parts(const kw_emulation *e) {
+    return e->hop->can_lock && !e->hop->journal.is_full && !e->hop->step->flags.read_only;
+}
+
+/* Returns the payload of a large value. A temporary key must outlast this hop, which then can no longer give up. */
+static kw_text describe_large(kw_emulation *e, kw_text key) {
+    kw_hop *h = e->hop;
+    kw_text token =
+        kw_arena_join(e->arena, LIST(h->number, TEXT("."), kw_arena_integer(e->arena, (long long)h->finished),
+                                     TEXT("."), kw_arena_integer(e->arena, (long long)h->journal.position)));
+    h->large.is_needed = true;
+    kw_hop_complete_id(h);
+    if (!kw_key_is_internal(key)) return kw_array_reply(e, LIST(key, token));
+    if (!h->entry && !kw_hop_prepare_write(h, (kw_list){0})) return KW_SUSPENDED;
+    kw_text kept = kw_large_name(h->step, kw_text_slot(key), kw_arena_join(e->arena, LIST(token, TEXT(".result"))));
+    kw_text reply = kw_emulate_send(e, LIST(TEXT("RENAME"), key, kept), 0);
+    kw_lock_set(h->step, kept, TEXT(""));
+    return kw_reply_is_error(reply) ? reply : kw_array_reply(e, LIST(kept, token));
+}
+
+/* Returns the key's payload. Parts need locks, so a command that only reads avoids them up to 'cross-slot-max-bytes'.
+ */
+static kw_text dump(kw_emulation *e, kw_text key) {
+    kw_hop *h = e->hop;
+    kw_part part = kw_step_part(h->step, KW_CALL_READ);
+    long long size = kw_value_size(&part, key, WHOLE_BYTES_MAX), limit = 0;
+    (void)kw_text_to_integer(h->max_bytes, &limit);
+    long long write_limit = h->large.dumped_bytes > WHOLE_BYTES_MAX ? SMALL_BYTES : WHOLE_BYTES_MAX;
+    bool is_large = (size > limit || (e->writes && size > write_limit)) && kw_value_type_of(&part, key);
+    if (is_large && can_copy_in_parts(e)) return describe_large(e, key);
+    if (is_large && (h->step->flags.read_only || (h->is_watched && h->step->flags.can_lock))) {
+        kw_hop_refuse(h, h->is_watched ? "WRITE" : "RESTART");
+        return KW_SUSPENDED;
+    }
+    h->large.dumped_bytes += size;
+    if (!is_large || e->writes) return kw_emulate_send(e, LIST(TEXT("DUMP"), key), 0);
     return kw_error_about(
-        e->arena, before, name,
-        TEXT("' to another slot, which exceeds 'cross-slot-max-bytes'. Give the keys a common hash tag.\r\n"));
+        e->arena, TEXT("-CROSSSLOT The size of '"), key,
+        TEXT("' exceeds 'cross-slot-max-bytes', and copying it in parts needs cross-slot locks, which are "
+             "unavailable. Run `keyway-cli doctor`, or give the keys a common hash tag.\r\n"));
+}
+
+static kw_text do_nothing(kw_emulation *e, kw_text key, size_t index, const void *data) {
+    (void)e, (void)key, (void)index, (void)data;
+    return KW_OK_REPLY;
+}
+
+/* Before a long copy, a hop uses each key of this and the next commands, which lets clients read it. Returns any error.
+ */
+static kw_text visit_keys(kw_emulation *e) {
+    kw_text upcoming;
+    kw_buffer keys = {.arena = e->arena};
+    if (e->has_visited_keys) return TEXT("");
+    e->has_visited_keys = true;
+    if (kw_call_start(e->hop, &(kw_call){.name = e->name}, &upcoming))
+        upcoming = kw_call_finish(e->hop, kw_array_reply(e, kw_hop_upcoming_keys(e->hop)));
+    kw_list others = kw_reply_strings(e->arena, upcoming);
+    kw_buffer_append(&keys, e->keys, e->key_count * sizeof(kw_text));
+    kw_buffer_append(&keys, others.items, others.count * sizeof(kw_text));
+    return kw_emulate_each(e, kw_buffer_list(&keys), false, do_nothing, NULL, NULL);
+}
+
+/* Makes a payload available in the slot of `neighbor`, and returns it or an error. */
+static kw_text deliver(kw_emulation *e, kw_text payload, const kw_text *neighbor) {
+    kw_list large = parse_large(e, payload);
+    if (!large.count) return payload;
+    e->hop->large.is_needed = true;
+    kw_text reply = visit_keys(e);
+    if (!reply.length && starts_on(e, neighbor, false, &reply)) {
+        kw_text copy = kw_large_name(e->hop->step, kw_text_slot(*neighbor), large.items[1]);
+        reply = kw_large_await(e->hop, large.items[0], copy, *neighbor);
+        if (!e->hop->is_suspended) (void)kw_call_finish(e->hop, reply);
+    }
+    return kw_reply_is_error(reply) ? reply : payload;
 }
 
 /* ---- RENAME and COPY */
 
-/* Reads the first key. Returns its reply to DUMP, or an error. */
+/* Delivers the first key to the slot of the second. Returns its payload, or an error. */
 static kw_text read_source(kw_emulation *e, long long *expiry_ms) {
     kw_text payload;
-    if (starts_on(e, e->keys, false, &payload)) payload = kw_call_finish(e->hop, dump(e, e->keys[0], e->keys[0]));
+    if (starts_on(e, e->keys, false, &payload)) payload = kw_call_finish(e->hop, dump(e, e->keys[0]));
     if (kw_reply_is_error(payload)) return payload;
     kw_text expiry = kw_emulate_call(e, false, LIST(TEXT("PEXPIRETIME"), e->keys[0]));
     *expiry_ms = kw_reply_head(expiry).integer;
-    return kw_reply_is_error(expiry) ? expiry : payload;
+    return kw_reply_is_error(expiry) ? expiry : deliver(e, payload, &e->keys[1]);
 }
 
-/* Copies the first key to the second with RENAME or COPY, so that the server sends the usual notification. */
-static kw_text copy_value(kw_emulation *e, bool renames) {
-    long long expiry_ms = 0, soon_ms = e->hop->step->server->now_ms() + 1;
+/* Like run_in(), after a marker for the command's notifications. */
+static kw_text run_marked(workspace *w, kw_text marker, kw_list argv) {
+    bool is_marked = kw_publish_marker(w->emulation, marker);
+    kw_text reply = run_in(w, argv);
+    if (is_marked) (void)kw_publish_marker(w->emulation, TEXT("end"));
+    return reply;
+}
+
+typedef enum { RENAME, COPY, MOVE } copy_kind;
+
+/* The server would block to free the old value, and COPY would copy the new one once more. */
+static kw_text install_large(workspace *w, copy_kind kind, kw_text copy, kw_text destination) {
+    const kw_step_server *server = w->emulation->hop->step->server;
+    kw_list rename = LIST(TEXT("RENAME"), copy, destination);
+    (void)server->remove(destination);
+    if (kind == RENAME) return run_in(w, rename);
+    (void)run_marked(w, TEXT("mute"), rename);
+    bool is_marked = kind == MOVE && kw_publish_marker(w->emulation, TEXT("as move_to"));
+    server->notify(kind == MOVE ? "restore" : "copy_to", destination);
+    if (is_marked) (void)kw_publish_marker(w->emulation, TEXT("end"));
+    return TEXT(":1\r\n");
+}
+
+/* Copies the first key to the second, with a command that sends the usual notification. */
+static kw_text copy_value(kw_emulation *e, copy_kind kind) {
+    const kw_step_server *server = e->hop->step->server;
+    long long expiry_ms = 0, soon_ms = server->now_ms() + 1;
     kw_text payload = read_source(e, &expiry_ms), reply;
     if (kw_reply_is_error(payload)) return payload;
     if (!starts_on(e, &e->keys[1], true, &reply)) return reply;
     workspace w = open_workspace(e, e->keys[1], true);
+    kw_text expiry = kw_arena_integer(e->arena, expiry_ms < 0 ? 0 : expiry_ms > soon_ms ? expiry_ms : soon_ms);
+    if (kind == MOVE && !parse_large(e, payload).count) {
+        kw_list restore = LIST(TEXT("RESTORE"), e->keys[1], expiry, kw_reply_string(payload), TEXT("ABSTTL"));
+        return kw_call_finish(e->hop, run_marked(&w, TEXT("as move_to"), restore));
+    }
     kw_text copy = add_temporary(&w, payload);
-    if (expiry_ms >= 0)
-        run_in(&w,
-               LIST(TEXT("PEXPIREAT"), copy, kw_arena_integer(e->arena, expiry_ms > soon_ms ? expiry_ms : soon_ms)));
-    reply = run_in(&w, renames ? LIST(TEXT("RENAME"), copy, e->keys[1])
-                               : LIST(TEXT("COPY"), copy, e->keys[1], TEXT("REPLACE")));
+    if (expiry_ms >= 0) run_in(&w, LIST(TEXT("PEXPIREAT"), copy, expiry));
+    if (w.copies.length && !w.error.length && server->get_expiry(copy) != KW_NO_KEY)
+        reply = install_large(&w, kind, copy, e->keys[1]);
+    else
+        reply = run_in(&w, kind == COPY ? LIST(TEXT("COPY"), copy, e->keys[1], TEXT("REPLACE"))
+                                        : LIST(TEXT("RENAME"), copy, e->keys[1]));
     return kw_call_finish(e->hop, close_workspace(&w, reply));
-}
-
-static kw_text write_marked(kw_emulation *e, kw_text marker, kw_list argv) {
-    kw_text reply;
-    if (!starts_on(e, &argv.items[1], true, &reply)) return reply;
-    workspace w = open_workspace(e, argv.items[1], true);
-    bool is_marked = kw_publish_marker(e, marker);
-    reply = run_in(&w, argv);
-    if (is_marked) (void)kw_publish_marker(e, TEXT("end"));
-    return kw_call_finish(e->hop, reply);
-}
-
-/* Only MOVE renames a key into another database. The markers give its notifications their proper names. */
-static kw_text move(kw_emulation *e) {
-    long long expiry_ms = 0;
-    kw_text reply = read_source(e, &expiry_ms), expiry = kw_arena_integer(e->arena, expiry_ms < 0 ? 0 : expiry_ms);
-    if (kw_reply_is_error(reply)) return reply;
-    reply = write_marked(e, TEXT("as move_to"),
-                         LIST(TEXT("RESTORE"), e->keys[1], expiry, kw_reply_string(reply), TEXT("ABSTTL")));
-    if (!kw_reply_is_error(reply)) reply = write_marked(e, TEXT("as move_from"), LIST(TEXT("UNLINK"), e->keys[0]));
-    return kw_reply_is_error(reply) ? reply : TEXT(":1\r\n");
 }
 
 /* The source is removed last, because RESTORE fails if the destination runs an older server version. */
@@ -140,11 +239,13 @@ kw_text kw_emulate_rename(kw_emulation *e) {
     if (reply.length) return reply;
     if (kw_text_is(source, "none")) return TEXT("-ERR no such key\r\n");
     if (only_if_new && !kw_text_is(destination, "none")) return TEXT(":0\r\n");
-    if (only_if_new && !kw_text_equals(kw_database_of(e, e->keys[0]), kw_database_of(e, e->keys[1]))) return move(e);
-    reply = copy_value(e, true);
+    /* Only MOVE renames a key into another database. */
+    bool is_move = only_if_new && !kw_text_equals(kw_database_of(e, e->keys[0]), kw_database_of(e, e->keys[1]));
+    reply = copy_value(e, is_move ? MOVE : RENAME);
     if (!kw_reply_is_error(reply) && starts_on(e, e->keys, true, &reply)) {
         workspace w = open_workspace(e, e->keys[0], true);
-        reply = run_in(&w, LIST(TEXT("RENAME"), e->keys[0], add_temporary(&w, TEXT(""))));
+        reply = is_move ? run_marked(&w, TEXT("as move_from"), LIST(TEXT("UNLINK"), e->keys[0]))
+                        : run_in(&w, LIST(TEXT("RENAME"), e->keys[0], add_temporary(&w, TEXT(""))));
         reply = kw_call_finish(e->hop, close_workspace(&w, reply));
     }
     return only_if_new && !kw_reply_is_error(reply) ? TEXT(":1\r\n") : reply;
@@ -161,27 +262,31 @@ kw_text kw_emulate_copy(kw_emulation *e) {
     kw_text source, destination, error = kw_find_types(e, &source, &destination);
     if (error.length) return error;
     return kw_text_is(source, "none") || (!replaces && !kw_text_is(destination, "none")) ? TEXT(":0\r\n")
-                                                                                         : copy_value(e, false);
+                                                                                         : copy_value(e, COPY);
 }
 
 /* ---- Commands that combine values */
 
-/* For a command that stores part of one sorted set: computes the result next to the source, and copies only that. */
+/* For a command that stores part of one value: computes the result next to the source, and copies only that. */
 kw_text kw_emulate_store_range(kw_emulation *e) {
-    size_t source = kw_text_contains(e->name, "radius") ? 0 : 1, destination = 1 - source;
+    bool is_sort = kw_text_is(e->name, "sort");
+    size_t source = is_sort || kw_text_contains(e->name, "radius") ? 0 : 1, destination = 1 - source;
     kw_text payload, reply;
     if (starts_on(e, &e->keys[source], false, &payload)) {
-        workspace w = open_workspace(e, e->keys[source], false);
+        workspace w = open_workspace(e, e->keys[source], can_copy_in_parts(e));
         kw_text *argv = kw_arena_copy_list(e->arena, e->argv), result = add_temporary(&w, TEXT(""));
         argv[e->positions[destination]] = result;
         run_in(&w, (kw_list){argv, e->argv.count});
-        payload = kw_call_finish(e->hop, close_workspace(&w, dump(e, result, e->keys[destination])));
+        payload = kw_call_finish(e->hop, close_workspace(&w, dump(e, result)));
     }
+    payload = deliver(e, payload, &e->keys[destination]);
     if (kw_reply_is_error(payload)) return payload;
     if (!starts_on(e, &e->keys[destination], true, &reply)) return reply;
     workspace w = open_workspace(e, e->keys[destination], true);
+    kw_text copy = add_temporary(&w, payload);
     reply =
-        run_in(&w, LIST(TEXT("ZRANGESTORE"), e->keys[destination], add_temporary(&w, payload), TEXT("0"), TEXT("-1")));
+        run_in(&w, is_sort ? LIST(TEXT("SORT"), copy, TEXT("BY"), TEXT("nosort"), TEXT("STORE"), e->keys[destination])
+                           : LIST(TEXT("ZRANGESTORE"), e->keys[destination], copy, TEXT("0"), TEXT("-1")));
     return kw_call_finish(e->hop, close_workspace(&w, reply));
 }
 
@@ -211,13 +316,15 @@ typedef struct {
 static kw_text dump_input(kw_emulation *e, kw_text key, size_t index, const void *inputs) {
     (void)index;
     const input *in = kw_table_get(inputs, key);
-    if (!in->is_large) return dump(e, key, key);
-    workspace w = open_workspace(e, key, false);
+    if (!in->is_large) return dump(e, key);
+    bool has_large_bound = parse_large(e, *in->bound).count > 0;
+    workspace w = open_workspace(e, key, has_large_bound);
     kw_text result = add_temporary(&w, TEXT("")), bound = add_temporary(&w, *in->bound);
     run_in(&w, e->name.bytes[0] == 's'
                    ? LIST(TEXT("SINTERSTORE"), result, key, bound)
                    : LIST(TEXT("ZINTERSTORE"), result, TEXT("2"), key, bound, TEXT("WEIGHTS"), TEXT("1"), TEXT("0")));
-    return close_workspace(&w, dump(e, result, key));
+    w.copies.length = 0; /* another input in this slot may need the bound */
+    return close_workspace(&w, has_large_bound ? dump(e, result) : run_in(&w, LIST(TEXT("DUMP"), result)));
 }
 
 /* Returns the index of the input that bounds the result of an intersection or a difference, or else of the largest. */
@@ -250,11 +357,17 @@ static kw_text fetch_inputs(kw_emulation *e, kw_list keys, const kw_text **ancho
         kw_buffer_push(&remote, in->name);
     }
     if (needs_bound && starts_on(e, &keys.items[chosen], false, &bound))
-        bound = kw_call_finish(e->hop, dump(e, keys.items[chosen], keys.items[chosen]));
-    if (kw_reply_is_error(bound)) return bound;
+        bound = kw_call_finish(e->hop, dump(e, keys.items[chosen]));
     kw_list names = kw_buffer_list(&remote);
+    for (size_t i = 0; i < names.count; i++)
+        if (((input *)kw_table_get(inputs, names.items[i]))->is_large) bound = deliver(e, bound, &names.items[i]);
+    if (kw_reply_is_error(bound)) return bound;
     error = kw_emulate_each(e, names, false, dump_input, inputs, &payloads);
-    for (size_t i = 0; i < names.count; i++) ((input *)kw_table_get(inputs, names.items[i]))->payload = payloads[i];
+    for (size_t i = 0; i < names.count && !error.length; i++) {
+        input *in = kw_table_get(inputs, names.items[i]);
+        in->payload = deliver(e, payloads[i], *anchor);
+        if (kw_reply_is_error(in->payload)) error = in->payload;
+    }
     return error;
 }
 
@@ -434,7 +547,10 @@ static kw_text store_list(kw_emulation *e, kw_text destination, kw_list values) 
 kw_text kw_emulate_sort(kw_emulation *e) {
     sort_options sort = {.patterns.arena = e->arena, .plain.arena = e->arena, .count = -1};
     kw_list elements;
-    kw_text error = parse_sort(e, &sort) ? sort_elements(e, &sort, &elements) : KW_SYNTAX_ERROR;
+    if (!parse_sort(e, &sort)) return KW_SYNTAX_ERROR;
+    if (sort.destination.bytes && e->key_count == 2 && !sort.by.bytes && !sort.patterns.length)
+        return kw_emulate_store_range(e);
+    kw_text error = sort_elements(e, &sort, &elements);
     if (error.length) return error;
     kw_list patterns = sort.patterns.length ? kw_buffer_list(&sort.patterns) : LIST(TEXT("#"));
     kw_text *values = kw_arena_alloc(e->arena, elements.count * patterns.count * sizeof *values), *column;

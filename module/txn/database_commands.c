@@ -188,12 +188,16 @@ static kw_text on_each_slot(kw_emulation *e, kw_key_action *action, kw_list *rep
     return error;
 }
 
+static bool is_hidden(const kw_emulation *e, kw_text name) {
+    return kw_key_is_internal(name) || e->hop->step->server->is_hidden(name);
+}
+
 /* Scripts in other databases pass a pattern that starts with their database's prefix. */
 static kw_list visible_names(kw_emulation *e, kw_list names, kw_text pattern) {
     kw_buffer visible = {.arena = e->arena};
     for (size_t i = 0; i < names.count; i++) {
         kw_text name = names.items[i];
-        if (!kw_key_is_internal(name) && kw_text_equals(kw_database_of(e, name), kw_database_of(e, pattern)))
+        if (!is_hidden(e, name) && kw_text_equals(kw_database_of(e, name), kw_database_of(e, pattern)))
             kw_buffer_push(&visible, name);
     }
     return kw_buffer_list(&visible);
@@ -275,7 +279,7 @@ static kw_text count_local_keys(kw_emulation *e, kw_text shard, size_t index, co
         kw_text slot = kw_arena_integer(e->arena, kw_text_slot((kw_text){rest.bytes, length}));
         size -= (uint64_t)kw_reply_head(ask_node(e, LIST(TEXT("CLUSTER"), TEXT("COUNTKEYSINSLOT"), slot))).integer;
     }
-    return kw_integer_reply(e, (long long)size);
+    return kw_integer_reply(e, (long long)(size - (uint64_t)e->hop->step->server->count_hidden()));
 }
 
 kw_text kw_emulate_dbsize(kw_emulation *e) {
@@ -391,7 +395,7 @@ static kw_text delete_page(kw_emulation *e, kw_text cursor) {
     bool is_muted = kw_publish_marker(e, TEXT("mute"));
     for (size_t i = 0; i < names.count; i++) {
         kw_text name = names.items[i];
-        if (kw_key_is_internal(name) || (!kw_text_is(e->name, "flushall") && kw_database_of(e, name).length)) continue;
+        if (is_hidden(e, name) || (!kw_text_is(e->name, "flushall") && kw_database_of(e, name).length)) continue;
         if (may_delete(e, name)) (void)kw_emulate_send(e, LIST(TEXT("UNLINK"), name), 0);
     }
     if (is_muted) (void)kw_publish_marker(e, TEXT("end"));

@@ -48,6 +48,7 @@ bool kw_hop_acquire(kw_hop *h, kw_key *key) {
     if (s->server->is_blocked(key->name, true)) return false;
     kw_lock held = kw_lock_find(s, key->name);
     if (held.owner.length && !kw_text_equals(held.owner, s->id)) return false;
+    if (kw_lock_skip_mark(&held.detail)) kw_lock_set(s, key->name, held.detail);
     if (held.owner.length) key->detail = held.detail;
     resume_expiration(s, key);
     key->state = KW_KEY_AVAILABLE;
@@ -93,6 +94,11 @@ static void check_room_for_journal(kw_hop *h) {
     if (h->obstacle && h->step->flags.distributed) kw_hop_refuse(h, h->obstacle);
 }
 
+/* A flush is a write to the key that stands for its shard. */
+static uint64_t written_bits(kw_text name) {
+    return kw_key_is_shard(name) ? (1ULL << KW_WRITTEN_KEY_BITS) - 1 : 1ULL << kw_text_hash(name) % KW_WRITTEN_KEY_BITS;
+}
+
 bool kw_hop_prepare_write(kw_hop *h, kw_list keys) {
     check_room_for_journal(h);
     if (h->is_refused) return false;
@@ -103,14 +109,16 @@ bool kw_hop_prepare_write(kw_hop *h, kw_list keys) {
     for (size_t i = 0; i < keys.count; i++) {
         kw_key *key = kw_table_get(&h->keys, keys.items[i]);
         if (key) key->is_written = true;
+        h->step->written_keys |= written_bits(keys.items[i]);
     }
     return h->has_written = true;
 }
 
 /* Returns the lock's detail. Until the next hop, the key must not expire. */
 static kw_text suspend_expiration(kw_step *s, const kw_key *key) {
+    long long horizon_ms = s->hop->large.is_needed ? INT64_MAX : EXPIRY_HORIZON_MS;
     long long at_ms = s->server->get_expiry(key->name);
-    if (at_ms < 0 || at_ms - s->server->now_ms() >= EXPIRY_HORIZON_MS) return TEXT("");
+    if (at_ms < 0 || at_ms - s->server->now_ms() >= horizon_ms) return TEXT("");
     set_expiry(s, key, KW_NO_EXPIRY);
     kw_text real = kw_arena_integer(&s->scratch, at_ms == key->temporary_expiry_ms ? key->expiry_ms : at_ms);
     return kw_arena_join(&s->scratch, LIST(TEXT("@"), real));
@@ -123,6 +131,9 @@ static void undo_temporary_expiry(kw_step *s, const kw_key *key) {
 
 static void hold_key(kw_step *s, const kw_key *key, kw_buffer *slots, bool continues) {
     kw_text detail = continues ? suspend_expiration(s, key) : TEXT("");
+    if (continues && s->hop->large.is_needed)
+        detail =
+            kw_arena_join(&s->scratch, LIST(s->written_keys & written_bits(key->name) ? TEXT("!") : TEXT("~"), detail));
     undo_temporary_expiry(s, key);
     kw_buffer_header(slots, ':', kw_text_slot(key->name));
     if (!key->detail.bytes)
@@ -176,7 +187,8 @@ static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
     kw_list wanted = kw_buffer_list(&h->wanted);
     bool has_prefix = h->step->flags.has_undeclared && h->used;
     int flags = (h->has_written ? KW_RESULT_WROTE : 0) | (h->holds_wanted ? KW_RESULT_HOLDS_WANTED_KEY : 0);
-    kw_buffer_header(reply, ':', flags | (ends_as_batch(h) ? KW_RESULT_DEFERS : 0));
+    flags |= (ends_as_batch(h) ? KW_RESULT_DEFERS : 0) | (h->large.copy.bytes ? KW_RESULT_COPIES : 0);
+    kw_buffer_header(reply, ':', (long long)h->step->written_keys << KW_RESULT_FLAG_BITS | flags);
     kw_buffer_header(reply, '*', (long long)h->finished);
     kw_buffer_text(reply, kw_buffer_contents(&h->replies));
     kw_buffer_bulk(reply, locked);
@@ -184,6 +196,7 @@ static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
     kw_buffer_strings(reply, has_prefix ? LIST(common_prefix(h)) : (kw_list){0});
     kw_buffer_bulk(reply, h->is_suspended ? kw_buffer_contents(&h->journal.log) : TEXT(""));
     if (ends_as_batch(h)) kw_buffer_bulk(reply, kw_buffer_contents(&h->deferred));
+    if (h->large.copy.bytes) kw_buffer_strings(reply, LIST(h->large.source, h->large.copy));
     for (size_t i = 0; i < wanted.count; i++) kw_buffer_bulk(reply, wanted.items[i]);
 }
 
@@ -196,6 +209,7 @@ static void store_result(kw_hop *h, kw_buffer *slots, kw_buffer *fields, bool co
     kw_buffer stored = {.arena = &s->arena};
     kw_buffer_header(slots, ':', h->entry_slot);
     hold_used_keys(h, slots, continues);
+    if (h->large.copy.bytes && !kw_lock_find(s, h->large.copy).owner.length) kw_lock_set(s, h->large.copy, TEXT(""));
     reply_with_result(h, kw_buffer_contents(slots), TEXT(""));
     kw_buffer_bulk(&stored, kw_buffer_contents(&s->reply));
     kw_buffer_bulk(&stored, h->packed_results);
@@ -253,6 +267,22 @@ static kw_list script_keys(kw_step *s, kw_list argv) {
     uint64_t count = 0;
     bool is_valid = argv.count >= 3 && kw_text_to_number(argv.items[2], argv.count - 3, &count);
     return kw_step_check_request(s, is_valid && s->secret.length) ? (kw_list){argv.items + 3, count} : (kw_list){0};
+}
+
+kw_list kw_hop_upcoming_keys(kw_hop *h) {
+    enum { MAX_KEYS = 64 };
+    kw_step *s = h->step;
+    kw_buffer all = {.arena = &s->scratch};
+    for (size_t i = h->finished; i < h->frames.count && i < h->finished + MAX_KEYS && !h->is_forwarded; i++) {
+        kw_list argv = kw_reply_strings(&s->scratch, h->frames.items[i]);
+        if (argv.count == 0) continue;
+        kw_list keys =
+            h->kinds.bytes[i] == 's' ? script_keys(s, argv) : kw_step_keys_of(s, s->server->describe(argv), argv).names;
+        for (size_t at = 0; at < keys.count && kw_buffer_list(&all).count < MAX_KEYS; at++)
+            kw_buffer_push(&all, keys.items[at]);
+    }
+    declare(h, kw_buffer_list(&all));
+    return kw_buffer_list(&all);
 }
 
 /* Has the script run the client's script. Returns false if the frame is invalid. */
@@ -360,7 +390,7 @@ static bool end_commands(kw_hop *h, const kw_buffer *replies, size_t count) {
     if (!h->failure.length) kw_buffer_text(&h->replies, kw_buffer_contents(replies));
     h->finished += count;
     h->failure.length = h->wanted.length = 0;
-    h->is_suspended = h->holds_wanted = false;
+    h->is_suspended = h->holds_wanted = h->large.is_needed = false;
     return true;
 }
 
@@ -569,8 +599,17 @@ static bool open_watched(kw_hop *h) {
     return kw_step_check_keys(h->step) && kw_step_check_uncommitted(h->step);
 }
 
+void kw_hop_complete_id(kw_hop *h) {
+    kw_step *s = h->step;
+    if (!h->is_forwarded || h->has_full_id) return;
+    kw_text deadline = kw_arena_integer(&s->arena, s->server->now_ms() + FORWARDED_DEADLINE_MS);
+    kw_text slot = kw_arena_integer(&s->arena, s->home_slot);
+    s->id = kw_arena_join(&s->arena, LIST(deadline, TEXT("-"), slot, TEXT("-N-"), s->id));
+    h->has_full_id = true;
+}
+
 /*
- * The request's ID is only its unique part. If the script needs another shard, an error makes the proxy start a
+ * If the script needs another shard, an error makes the proxy start a
  * coordinator. Counting a rejection keeps the client's pipelined commands in order.
  */
 static void finish_forwarded(kw_hop *h) {
@@ -578,9 +617,7 @@ static void finish_forwarded(kw_hop *h) {
     if (!h->is_suspended || (h->has_written && pauses_to_store(h, true))) return;
     s->server->count_rejection(s->home_slot);
     if (h->has_written) {
-        kw_text deadline = kw_arena_integer(&s->arena, s->server->now_ms() + FORWARDED_DEADLINE_MS);
-        kw_text slot = kw_arena_integer(&s->arena, s->home_slot);
-        s->id = kw_arena_join(&s->arena, LIST(deadline, TEXT("-"), slot, TEXT("-N-"), s->id));
+        kw_hop_complete_id(h);
         s->keys = script_keys(s, kw_reply_strings(&s->arena, h->frames.items[0]));
         commit(h);
     }

@@ -27,6 +27,19 @@ uint64_t kw_locks_count_changes(void);
 bool kw_locks_changed_since(int slot, uint64_t changes);
 /* Returns true if the key is locked. The slot must have locks. Reads the hash, so never call it inside a script. */
 bool kw_locks_cover_key(int slot, rm_string *key);
+
+/* How a command uses a key. */
+typedef struct {
+    bool spans_tag; /* it may use any key with the same hash tag */
+    bool only_reads;
+    bool reads_ttl; /* which is wrong while a transaction suspends the expiration */
+} kw_key_use;
+
+/*
+ * Returns true if a transaction is copying a large value in this slot, and no lock there conflicts with the use. Such
+ * locks last for seconds. Inside a script, it knows only the locks that it has read before the script.
+ */
+bool kw_locks_tolerate(int slot, kw_text key, kw_key_use use);
 /* Returns how long the slot has had locks without interruption. The slot must have locks. */
 uint64_t kw_locks_age_ms(int slot);
 /* Returns true if a parked transaction had locks in the slot at the last check, which the periodic timer requests. */

@@ -8,6 +8,7 @@
  */
 #include "module/txn/key_locks.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "module/lib/assert.h"
@@ -19,12 +20,23 @@
 
 #define RECORD_PREFIX "keyway:{"
 
+enum { LONG_LOCK_MS = 5, LISTED_LOCKS_MAX = 256 };
+
+/* The keys of a lock hash and the values of their locks, in turns. steps_internal.h describes the values. */
+struct listing {
+    kw_arena arena;
+    kw_buffer pairs;
+    uint64_t change;
+    bool is_copying;
+};
+
 typedef struct {
     rm_string *name; /* NULL if the slot has no locks */
     uint64_t created_us;
-    uint64_t last_change; /* a value of change_count */
-    bool may_expire;      /* the hash is not known to be free of an expiry time */
-    bool is_parked;       /* it had KW_PARKED_LOCK when it was last verified */
+    uint64_t last_change;    /* a value of change_count */
+    bool may_expire;         /* the hash is not known to be free of an expiry time */
+    bool is_parked;          /* it had KW_PARKED_LOCK when it was last verified */
+    struct listing *listing; /* owned, or NULL */
 } lock_hash;
 
 int kw_locked_slots;
@@ -57,6 +69,10 @@ int kw_locks_next_slot(int first) {
 static void remove_hash(int slot) {
     KW_MODULE_ASSERT(kw_locks_in_slot(slot) && hashes[slot].name && kw_locked_slots > 0);
     rm.FreeString(NULL, hashes[slot].name);
+    if (hashes[slot].listing) {
+        kw_arena_clear(&hashes[slot].listing->arena);
+        rm.Free(hashes[slot].listing);
+    }
     hashes[slot].name = NULL;
     bitmap[slot / 64] &= ~(1ULL << (slot % 64));
     kw_locked_slots--;
@@ -161,6 +177,50 @@ bool kw_locks_cover_key(int slot, rm_string *key) {
     rm.HashGet(hash, RM_HASH_EXISTS, key, &exists, NULL);
     rm.CloseKey(hash);
     return exists;
+}
+
+static void list_lock(rm_key *hash, rm_string *key, rm_string *value, void *data) {
+    (void)hash;
+    struct listing *listing = data;
+    listing->is_copying |= kw_text_contains(kw_text_of(value), " ~") || kw_text_contains(kw_text_of(value), " !");
+    kw_buffer_push(&listing->pairs, kw_arena_copy(&listing->arena, kw_text_of(key)));
+    kw_buffer_push(&listing->pairs, kw_arena_copy(&listing->arena, kw_text_of(value)));
+}
+
+/* Returns NULL if the locks are unknown, or are not worth reading. */
+static const struct listing *list_locks(int slot) {
+    lock_hash *hash = &hashes[slot];
+    if (hash->listing && hash->listing->change == hash->last_change) return hash->listing;
+    if (kw_server_is_in_script() || hash->may_expire || kw_locks_age_ms(slot) < LONG_LOCK_MS) return NULL;
+    rm_key *key = open_hash(hash->name);
+    if (!key) return NULL;
+    if (!hash->listing) hash->listing = rm.Calloc(1, sizeof *hash->listing);
+    kw_arena_clear(&hash->listing->arena);
+    *hash->listing = (struct listing){.pairs.arena = &hash->listing->arena, .change = hash->last_change};
+    rm_cursor *cursor = rm.ScanCursorCreate();
+    while (rm.ValueLength(key) <= LISTED_LOCKS_MAX && rm.ScanKey(key, cursor, list_lock, hash->listing)) continue;
+    rm.ScanCursorDestroy(cursor);
+    rm.CloseKey(key);
+    return hash->listing;
+}
+
+static kw_text extent_of(kw_text key, kw_key_use use) {
+    if (use.spans_tag) kw_slot_hash_tag(key.bytes, key.length, &key.bytes, &key.length);
+    return key;
+}
+
+bool kw_locks_tolerate(int slot, kw_text key, kw_key_use use) {
+    const struct listing *listing = kw_locks_transaction_hash(slot).length ? list_locks(slot) : NULL;
+    kw_text rest = key;
+    if (!listing || !listing->is_copying || kw_text_skip(&rest, RECORD_PREFIX)) return false;
+    kw_list pairs = kw_buffer_list(&listing->pairs);
+    for (size_t i = 0; i < pairs.count; i += 2) {
+        if (!kw_text_equals(extent_of(pairs.items[i], use), extent_of(key, use))) continue;
+        const char *mark = use.only_reads ? strstr(pairs.items[i + 1].bytes, " ~") : NULL;
+        if (!mark || (mark[2] == '@' && (use.reads_ttl || strtoll(mark + 3, NULL, 10) <= rm.Milliseconds())))
+            return false;
+    }
+    return true;
 }
 
 uint64_t kw_locks_age_ms(int slot) {

@@ -164,6 +164,10 @@ static kw_text handle_unavailable(kw_hop *h, const kw_call *call, kw_key *key) {
         kw_journal_fail(h, TOO_LARGE);
         return KW_SUSPENDED;
     }
+    if (!h->entry && !h->has_written && h->step->server->is_blocked(key->name, true)) {
+        kw_hop_refuse(h, "PAUSED"); /* the coordinator would keep this name, which is about to change */
+        return KW_SUSPENDED;
+    }
     if (defer_push(h, call, key, &reply)) return reply;
     if (key == h->deadlocked) {
         kw_text reason =

@@ -259,6 +259,12 @@ static bool set_expiry(kw_text key, long long at_ms) {
     return changed || opened.type == RM_TYPE_EMPTY;
 }
 
+static void notify(const char *event, kw_text key) {
+    rm_string *name = kw_string_new(key);
+    rm.NotifyKeyspaceEvent(current.context, RM_ON_GENERIC, event, name);
+    rm.FreeString(NULL, name);
+}
+
 /* During a pause, CLIENT UNBLOCK would hit postponed commands. */
 static bool unblock(kw_text key, bool as_destination) {
     kw_is_calling = true;
@@ -327,6 +333,7 @@ static kw_step_server server = {
     .is_stable = kw_slot_is_stable,
     .get_expiry = get_expiry,
     .set_expiry = set_expiry,
+    .notify = notify,
     .unblock = unblock,
     .check_memory = check_memory,
     .obstacle = kw_lock_obstacle,
@@ -365,6 +372,8 @@ void kw_step_commands_init(const kw_step_features *features) {
     rm.GetRandomBytes(random, sizeof random);
     for (size_t i = 0; i < sizeof random; i++) snprintf(secret + 2 * i, 3, "%02x", random[i]);
     server.is_blocked = features->is_blocked;
+    server.is_hidden = features->is_hidden;
+    server.count_hidden = features->count_hidden;
     server.update_name = features->update_name;
     admit_call = features->admit_call;
     rm.GetRandomBytes((unsigned char *)&node.process, sizeof node.process);

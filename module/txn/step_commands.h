@@ -4,10 +4,12 @@
 #include "module/lib/arena.h"
 #include "module/server/api.h"
 
-/* What other features decide for the steps. See kw_families_block(), kw_families_update() and kw_queues_admit_call().
+/* What other features decide for the steps. See kw_step_server and kw_queues_admit_call().
  */
 typedef struct {
     bool (*is_blocked)(kw_text key, bool has_started);
+    bool (*is_hidden)(kw_text key);
+    long long (*count_hidden)(void);
     kw_text (*update_name)(kw_arena *arena, kw_text key);
     bool (*admit_call)(kw_list *argv);
 } kw_step_features;

@@ -67,6 +67,7 @@ static void parse_header(kw_step *s) {
         s->known_failures = (long long)to_number(s, kw_step_take(s), INT32_MAX);
     }
     if (s->flags.limits_prefetch) s->prefetch_prefix = kw_step_take(s);
+    if (s->flags.lists_writes) s->written_keys = to_number(s, kw_step_take(s), INT64_MAX >> KW_RESULT_FLAG_BITS);
     if (s->flags.copies) s->copies = kw_step_take_list(s);
 }
 
@@ -244,6 +245,8 @@ static void release_listed(kw_step *s, int slot, kw_list locks) {
         if (!kw_text_equals(held.owner, s->id)) continue;
         kw_buffer_push(&released, key);
         kw_buffer_push(&released, (kw_text){0});
+        if (kw_key_is_large_copy(key)) kw_step_require(s, s->server->remove(key));
+        (void)kw_lock_skip_mark(&held.detail);
         if (kw_text_skip(&held.detail, "@") && kw_text_to_number(held.detail, INT64_MAX, &expiry_ms)) {
             long long at_ms = (long long)expiry_ms, soon_ms = s->keeps_alive ? s->server->now_ms() + 1 : 0;
             kw_step_require(s, s->server->set_expiry(key, at_ms > soon_ms ? at_ms : soon_ms));
@@ -598,6 +601,8 @@ kw_step *kw_step_start(const kw_step_server *server, kw_text request, kw_text se
         {"inspect", .run = step_inspect},
         {"resolve", .run = step_resolve},
         {"sample", .run = step_sample},
+        {"read-part", .run = kw_large_read_part},
+        {"write-part", .run = kw_large_write_part},
         {"purge", .run_in_slot = kw_step_release_slot}, /* for a transaction that has no record, or is aborted */
         {"park", .run_in_slot = kw_slot_park},
         {"unpark", .run_in_slot = kw_slot_unpark},

@@ -57,10 +57,14 @@ typedef struct {
     /* A Unix time in milliseconds, or one of the constants above. Clients do not see a change as a write. */
     long long (*get_expiry)(kw_text key);
     bool (*set_expiry)(kw_text key, long long at_ms);
+    /* Publishes a generic keyspace notification. */
+    void (*notify)(const char *event, kw_text key);
     /* Unblocks the clients that wait on the key, or would push to it. */
     bool (*unblock)(kw_text key, bool as_destination);
-    /* See kw_families_block() and kw_families_update(). */
+    /* See module/families.h and module/family_move.h. */
     bool (*is_blocked)(kw_text key, bool has_started);
+    bool (*is_hidden)(kw_text key);
+    long long (*count_hidden)(void);
     kw_text (*update_name)(kw_arena *arena, kw_text key);
 
     /* Returns the server's error if it is above maxmemory, or an empty text. `slot` is local. */

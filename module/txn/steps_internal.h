@@ -1,7 +1,7 @@
 /*
  * The state of a step, shared by steps.c (requests, locks, batches and recovery), hops.c (programs), script_replay.c
- * (their calls), loop_prefetch.c (prefetching), key_copies.c, cross_slot_commands.h (commands that span slots) and
- * crash_parking.c (repeated steps).
+ * (their calls), loop_prefetch.c (prefetching), key_copies.c, large_values.c, cross_slot_commands.h (commands that span
+ * slots) and crash_parking.c (repeated steps).
  *
  * A transaction keeps its state in these keys, where TAG is a hash tag of the slot:
  *
@@ -13,16 +13,19 @@
  *   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
  *   keyway:{TAG}token:P    Is locked as the token of the key prefix P, in one fixed slot. The key never exists.
  *   keyway:{TAG}tmp:N      Exists only during one step.
+ *   keyway:{TAG}large:ID:N A large value that is copied in parts. It is deleted together with its lock.
  *
  * An ID is "DEADLINE-HOME_SLOT-TOKEN-UNIQUE", followed by "+MS" if the deadline is not the usual time after its start.
- * DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key
- * whose expiration is suspended.
+ * DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key whose expiration is suspended. While a large
+ * value is copied, a mark is in front of it: "!" if the transaction may have written to the key, and otherwise "~".
+ * Clients can then read the key. That is safe, because hops release no key before the last write.
  */
 #pragma once
 
 #include "module/lib/assert.h"
 #include "module/lib/resp.h"
 #include "module/lib/slots.h"
+#include "module/parts/parts.h"
 #include "module/txn/key_locks.h"
 #include "module/txn/steps.h"
 
@@ -30,6 +33,7 @@
 #define LIST KW_LIST
 
 #define KW_TOKEN_PREFIX "keyway:{@@@@}token:"
+#define KW_LARGE_KIND   "large:"
 
 /* The flags of a request. cluster/txn/step_requests.c decides when each one is set. */
 #define KW_STEP_FLAGS(X)                                                                                               \
@@ -55,6 +59,7 @@
     X(wants_program)    /* it needs the program in the record */                                                       \
     X(repeated)         /* the step may have been sent before; the header then has two more arguments */               \
     X(limits_prefetch)  /* the header has the prefix of the undeclared keys that a loop may prefetch */                \
+    X(lists_writes)     /* the header has `written_keys` */                                                            \
     X(copies)           /* locks return copies of small keys, and the header ends with those for the first hop */      \
     X(recorded)         /* the in-sync replicas have the record of this attempt */                                     \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
@@ -63,7 +68,9 @@
 
 enum { KW_PROBED_SLOTS = 64, KW_SHA1_LENGTH = 40 };
 enum { KW_MAX_INDEXED_KEYS = 10000 }; /* in a hop; further keys get a kw_brief_key */
-enum { KW_RESULT_WROTE = 1, KW_RESULT_HOLDS_WANTED_KEY = 2, KW_RESULT_DEFERS = 4 }; /* the flags of a hop's result */
+/* The flags of a hop's result. The higher bits are `written_keys`. */
+enum { KW_RESULT_WROTE = 1, KW_RESULT_HOLDS_WANTED_KEY = 2, KW_RESULT_DEFERS = 4, KW_RESULT_COPIES = 8 };
+enum { KW_RESULT_FLAG_BITS = 4, KW_WRITTEN_KEY_BITS = 59 };
 
 typedef struct kw_hop kw_hop;
 
@@ -86,6 +93,7 @@ struct kw_step {
     kw_text ticket;           /* if it is repeated: identifies the coordinator's attempt */
     long long known_failures; /* likewise: stands in for the node's count, if the node has lost its data */
     kw_text prefetch_prefix;  /* empty unless the user's keys are restricted */
+    uint64_t written_keys;    /* a Bloom filter of the keys that the hops have written */
     kw_list copies;           /* three items for each key: see key_copies.c */
     kw_text rest;             /* the unread arguments */
     bool is_malformed;
@@ -102,6 +110,10 @@ typedef struct {
     kw_text owner; /* empty if the key is free */
     kw_text detail;
 } kw_lock;
+
+static inline bool kw_lock_skip_mark(kw_text *detail) {
+    return kw_text_skip(detail, "~") || kw_text_skip(detail, "!");
+}
 
 /* ---- steps.c */
 
@@ -249,10 +261,16 @@ struct kw_hop {
     size_t copy_calls;  /* the script's calls that have run on them */
     kw_buffer deferred; /* the frames of those that wrote */
 
+    struct {
+        bool is_needed;         /* the current command copies a value in parts, so it holds its keys for long */
+        kw_text source, copy;   /* without bytes unless the coordinator must copy one now */
+        long long dumped_bytes; /* of the values that this hop has copied whole */
+    } large;
+
     kw_journal journal;
     int resp;          /* of the current script's calls */
     bool is_read_only; /* the current script is */
-    bool is_forwarded, is_watched;
+    bool is_forwarded, is_watched, has_full_id;
     bool can_lock;     /* locks can protect the keys that it has written */
     bool has_written;  /* the transaction has changed something, in this hop or before */
     bool is_suspended; /* the current command cannot make more calls */
@@ -273,6 +291,10 @@ bool kw_hop_use(kw_hop *h, kw_text name, bool writes);
 bool kw_hop_is_at_last_command(const kw_hop *h);
 /* Returns false, and suspends the command, if the hop must not write. */
 bool kw_hop_prepare_write(kw_hop *h, kw_list keys);
+/* A forwarded hop's request has only the unique part of the ID. Call this before anything stores the ID. */
+void kw_hop_complete_id(kw_hop *h);
+/* Returns some of the keys that the current and the following commands declare, in `scratch`. */
+kw_list kw_hop_upcoming_keys(kw_hop *h);
 /* Ends the step with this status. */
 void kw_hop_refuse(kw_hop *h, const char *status);
 
@@ -326,6 +348,24 @@ void kw_copy_lock_key(kw_step *s, kw_text key);
 bool kw_copies_open(kw_hop *h);
 /* Returns true, and sets `*reply`, if it has run the current call on a copy. */
 bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply);
+
+/* ---- large_values.c */
+
+/* Returns a new part in `scratch`, whose commands run with these flags of kw_step_server.call. */
+kw_part kw_step_part(kw_step *s, unsigned flags);
+/* Returns the name of a hidden value in the slot. `token` is unique within the transaction. */
+kw_text kw_large_name(kw_step *s, int slot, kw_text token);
+/* Returns OK if the copy is complete, an error, or KW_SUSPENDED. `neighbor` is a key in its slot that the hop has used.
+ */
+kw_text kw_large_await(kw_hop *h, kw_text source, kw_text copy, kw_text neighbor);
+void kw_large_read_part(kw_step *s);
+void kw_large_write_part(kw_step *s);
+
+static inline bool kw_key_is_large_copy(kw_text key) {
+    if (!kw_text_skip(&key, "keyway:{") || key.length < KW_SLOT_TAG_LEN) return false;
+    key = kw_text_from(key, KW_SLOT_TAG_LEN);
+    return kw_text_skip(&key, "}" KW_LARGE_KIND);
+}
 
 /* ---- cross_slot_commands.c */
 

@@ -146,9 +146,8 @@ static void apply_reply(struct kw_worker *worker KW_UNUSED, void *ctx) {
     struct kw_resp_reader reader = kw_resp_reader_over(query->reply ? query->reply : "", query->len);
     (void)kw_resp_take_array(&reader);
     struct kw_stored_families stored = {.version = (uint64_t)kw_resp_take_integer(&reader), .is_on_nodes = true};
-    bool is_settled = kw_resp_take_integer(&reader);
     stored.lines = kw_resp_take_string(&reader);
-    if (!reader.failed && is_settled) switch_to(query->server, &stored);
+    if (!reader.failed) switch_to(query->server, &stored);
     kw_free(query->reply);
     kw_free(query);
 }

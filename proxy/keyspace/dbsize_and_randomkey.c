@@ -212,7 +212,8 @@ bool kw_database_try_run(const struct kw_call *call) {
         kw_flush_run(session, cmd, call->argv, call->argc);
         return true;
     }
-    if (strcmp(cmd->name, "dbsize") != 0 || kw_server_limits(session->worker->server)->databases <= 1) return false;
+    bool counts_all_keys = kw_server_limits(session->worker->server)->databases <= 1 && !session->pipeline.ns;
+    if (strcmp(cmd->name, "dbsize") != 0 || counts_all_keys) return false;
     struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS), .needs_run_id = true};
     struct kw_str frame = {0};
     start_node_call(&frame, session->worker, kw_lua_database_dbsize, session->pipeline.database, 0);

@@ -32,7 +32,8 @@ void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification 
     KW_ASSERT(!notification->next);
     const struct kw_arg *event = &notification->event;
     struct kw_arg deferred = {filter->deferred.data, filter->deferred.len};
-    if (is_expiration_or_eviction(event) ? deferred.len && kw_arg_same(deferred, notification->key) : filter->muted) {
+    if ((deferred.len && kw_arg_same(deferred, notification->key)) ||
+        (filter->muted && !is_expiration_or_eviction(event))) {
         kw_free(notification);
         return;
     }

@@ -340,7 +340,7 @@ static bool append_if_visible(struct pass *pass, const struct kw_arg *stored, co
     bool numbered = pass->ns && pass->ns->spread;
     bool single_database = kw_server_limits(pass->worker->server)->databases <= 1;
     if (!numbered && !single_database && kw_namespace_database_of(stored->data, stored->len)) return false;
-    if (kw_namespace_is_internal(stored->data, stored->len)) return false;
+    if (kw_namespace_is_reserved(*stored)) return false;
     if (!pass->ns) {
         put_bulk(pass, stored);
         return true;

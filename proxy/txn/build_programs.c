@@ -332,9 +332,7 @@ static void begin_command(const struct kw_call *call) {
 
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, const struct kw_str *call, uint8_t replicas) {
-    struct kw_txn_job job = {.program.resp = kw_session_resp(session),
-                             .client = new_request(session, cmd, replicas),
-                             .copies_any_size = true};
+    struct kw_txn_job job = {.program.resp = kw_session_resp(session), .client = new_request(session, cmd, replicas)};
     struct kw_arg rest = {call->data, call->len}, *call_argv = NULL;
     size_t count = kw_request_next_argv(&rest, &call_argv);
     save_command(session->worker, job.client, argv, argc);

@@ -40,7 +40,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
 /* Returns true if the command can be part of a transaction. Otherwise, writes the error. */
 bool kw_cross_slot_accepts(const struct kw_command *cmd, struct kw_str *error);
 
-/* Starts MOVE or COPY as the script call from kw_copy_as_script(). `cross-slot-max-bytes` does not apply. */
+/* Starts MOVE or COPY as the script call from kw_copy_as_script(). */
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, const struct kw_str *call, uint8_t replicas);
 

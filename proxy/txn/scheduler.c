@@ -375,7 +375,6 @@ void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     options.takes_token = job->takes_token;
     options.token_levels = job->token_levels;
-    if (job->copies_any_size) options.max_bytes = INT64_MAX;
     options.expects_reads = job->expects_reads;
     kw_request_begin_async(worker, job->client);
     if (kw_txn_program_may_write(&job->program)) kw_txn_queue_note_overlaps(scheduler, &job->program);

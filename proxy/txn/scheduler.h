@@ -20,7 +20,6 @@ struct kw_txn_job {
     unsigned token_levels;           /* likewise */
     bool is_node_wide;               /* one of its scripts may call FLUSHDB or a similar command */
     bool may_publish;                /* one of its commands or scripts may send a message */
-    bool copies_any_size;            /* ignores cross-slot-max-bytes */
     struct kw_arg resumed_id;        /* ID of a transaction that a forwarded script committed, or data == NULL */
     /* If set, receives the reply once instead of the client, and may modify it. */
     void (*on_reply)(void *ctx, struct kw_str *reply);

@@ -301,7 +301,7 @@ def scale_out_and_in():
     play(*args)
     play("scale_out.yml")
     assert len(status()["shards"]) == 2
-    converges("scale_in.yml", "-e", "leave=h5,h6", kill_at=["Remove shards that", "Stop Redis"])
+    converges("scale_in.yml", "-e", "leave=h5,h6", kill_at=["Run the slot migration", "Stop Redis"])
     assert len(status()["nodes"]) == 2
     del GROUPS["keyway_shards"]["h5"], GROUPS["keyway_shards"]["h6"]
     write_inventory()

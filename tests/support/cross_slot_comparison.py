@@ -58,7 +58,7 @@ class ComparisonTest(harness.ReferenceTest):
 
     def tearDown(self):
         def leftovers():
-            return [key for node in self.cluster.nodes for kind in ("locks", "txn:*", "tmp:*") for key in node("KEYS", "keyway:{*}" + kind)]
+            return [key for node in self.cluster.nodes for kind in ("locks", "txn:*", "tmp:*", "large:*") for key in node("KEYS", "keyway:{*}" + kind)]
 
         wait_until(lambda: not leftovers(), 10, "all locks, records and temporary keys to be deleted")
 

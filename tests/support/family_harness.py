@@ -2,6 +2,7 @@
 
 import contextlib
 import threading
+import time
 
 import harness
 import meta_harness
@@ -121,17 +122,50 @@ class MovesTest(AttachedTest):
         for node in nodes or self.cluster.nodes:
             node("ACL", "SETUSER", node.user, *(rules or ["+@all"]))
 
-    def start_stalled_change(self, *command):
-        """Returns when the nodes have started to move keys. They delete none until allow_moves() is called."""
+    def start_stalled_copy(self, *command):
+        """Returns when the nodes have sent their first round. They apply nothing until allow_moves() is called."""
         self.addCleanup(self.allow_moves)
-        self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|next", "+kw.move|restore")
+        self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|start", "+kw.move|next")
 
         def denials():
             return sum(node.error_count("NOPERM") for node in self.cluster.nodes)
 
-        before, change = denials(), self.start_change(*command, "FORCE")
+        before, change = denials(), self.start_change(*command)
         wait_until(lambda: denials() > before, 30, "the move to stall")
         return change
+
+    def start_stalled_change(self, *command):
+        """Likewise, but the keys are frozen, because the change has found a key that already has a new name."""
+        key = {SET: "app:{old}:key", DEL: "app:old:key"}.get(command, "{app}:old:key")
+        node = self.cluster.owner(harness.slot_of(key))
+        node("EVAL", IGNORE_LOCKS, 0, "SET", key, 1)
+        change = self.start_stalled_copy(*command, "FORCE")
+        node("EVAL", IGNORE_LOCKS, 0, "DEL", key)
+        return change
+
+    def stored_count(self):
+        return sum(int(node.info("keyspace").get("db0", "keys=0").split(",")[0][5:]) for node in self.primaries())
+
+    def primaries(self):
+        return [self.cluster.primary_of(shard) for shard in range(2)]
+
+    @contextlib.contextmanager
+    def leader_stopped(self, condition):
+        """Stops the metadata leader as soon as the condition holds. It runs only in short steps until then."""
+        leader, deadline = self.meta.leader(), time.monotonic() + 60 * harness.TIME_SCALE
+        try:
+            leader.stop()
+            while not condition():
+                self.assertLess(time.monotonic(), deadline)
+                leader.cont()
+                time.sleep(0.01)
+                leader.stop()
+            yield
+        finally:
+            leader.cont()
+
+    def nodes_have(self, stage):
+        return all((node("KW.FAMILIES", 0) or [b""])[-1].startswith(stage.encode()) for node in self.primaries())
 
     @contextlib.contextmanager
     def locked(self, key):

@@ -133,4 +133,15 @@ class Stream(Value):
         return info, c("XINFO", "GROUPS", self.key), c("XRANGE", self.key, "-", "+")
 
 
+def difference(first, second):
+    """Describes where two results of read() first differ, or returns None. A complete diff would take minutes."""
+    if first == second:
+        return None
+    if isinstance(first, dict) and isinstance(second, dict):
+        return next((name, found) for name in {**first, **second} if (found := difference(first.get(name), second.get(name))))
+    if isinstance(first, (list, tuple)) and isinstance(second, (list, tuple)):
+        return next(((i, found) for i, pair in enumerate(zip(first, second)) if (found := difference(*pair))), "lengths differ")
+    return "%.100r != %.100r" % (first, second)
+
+
 TYPES = (SortedSet, Set, Hash, List, String, Stream)

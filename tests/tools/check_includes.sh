@@ -15,11 +15,11 @@ cluster/slot
 
 module/server/api
 module/lib
-module/server
+module/server module/parts
 module/lease
-module/txn
-module/families module/followed_keys module/migration_guards module/subscriber_counts module/blocked_client_order module/startup_settings_check module/used_databases
-module/script_key_names
+module/txn module/mover
+module/families module/migration_guards module/subscriber_counts module/blocked_client_order module/startup_settings_check module/used_databases
+module/script_key_names module/family_move
 module/filter
 module
 

@@ -31,7 +31,7 @@ if slot_prefix then
   end) or redis.status_reply('OK')
 end
 
--- A node that imports a slot may have the hidden copy of another database's key (../migration/parts/names.lua).
+-- A node that imports a slot may have the hidden copy of another database's key (../migration/send_part.lua).
 if database_keys.are_alone() and not tostring(redis.pcall('CLUSTER', 'NODES')):find('-<-', 1, true) then
   redis.call('FLUSHDB', 'ASYNC')
   return '0'
@@ -54,7 +54,7 @@ end
 
 -- Deletes keys of one slot. Returns an error, or nil.
 local function unlink(...)
-  if string.find((...), '^keyway:{....}cop') or string.find((...), '^keyway:{....}part') then
+  if string.find((...), '^keyway:{....}cop') then
     return nil
   end
   local reply = redis.pcall('UNLINK', ...)

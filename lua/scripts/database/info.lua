@@ -6,8 +6,15 @@
 local node = node_keys()
 local text = redis.call('INFO', 'keyway_databases', ARGV[3] or 'default', unpack(ARGV, 4))
 if node.skip_unused(text) then
+  local hidden = tonumber(string.match(text, '\nkeyway_hidden_keys:(%d+)'))
   local first, last = string.find(text, '\r\n# keyway_databases\r\n', 1, true)
-  text = string.sub(text, 1, first - 1) .. string.sub(text, string.find(text, '\n', last + 1, true) + 1)
+  last = string.find(text, 'keyway_used_databases', last, true)
+  text = string.sub(text, 1, first - 1) .. string.sub(text, string.find(text, '\n', last, true) + 1)
+  if hidden then
+    text = string.gsub(text, '\ndb0:keys=(%d+),expires=(%d+)', function(keys, expires)
+      return string.format('\ndb0:keys=%d,expires=%d', keys - hidden, expires * (1 - hidden / keys))
+    end)
+  end
 end
 local all_keys, node_expires, average_ttl = string.match(text, '\ndb0:keys=(%d+),expires=(%d+),avg_ttl=(%d+)')
 all_keys, node_expires = tonumber(all_keys) or 0, tonumber(node_expires) or 0

@@ -13,18 +13,25 @@ local function node_keys()
   end
   local keys = { prefixes = prefixes }
   local used -- bit n is clear if database n has no keys in its slot; nil if that is unknown
+  local hidden -- the number of keys that a change of the key families hides, or nil if there is no change
 
   -- Takes a reply to INFO keyway_databases, in which the module tells which databases need no counting. Returns true if
   -- it does.
   function keys.skip_unused(info)
     used = type(info) == 'string' and tonumber(string.match(info, '\nkeyway_used_databases:(%d+)')) or nil
+    hidden = used and tonumber(string.match(info, '\nkeyway_hidden_keys:(%d+)'))
     return used ~= nil
   end
 
   -- Asks the module for the same. Returns the number of all keys on this node, or nil if it has not responded.
   function keys.ask_module()
-    local info = #prefixes > 0 and redis.pcall('INFO', 'keyspace', 'keyway_databases')
+    local info = redis.pcall('INFO', 'keyspace', 'keyway_databases')
     return keys.skip_unused(info) and tonumber(string.match(info, '\ndb0:keys=(%d+)') or 0) or nil
+  end
+
+  -- Returns true if another node may already hide the other half of the keys.
+  function keys.are_switching()
+    return hidden and selected == 0 and redis.call('INFO', 'keyway'):find('keyway_moves_keys:1')
   end
 
   local function may_use_slot(database)
@@ -108,7 +115,10 @@ local function node_keys()
 
   -- `node_size` is the number of all keys, if the caller knows it.
   function keys.count(node_size)
-    return selected > 0 and keys.size_of(selected) or math.max((node_size or redis.call('DBSIZE')) - size_of_numbered(), 0)
+    if selected > 0 then
+      return keys.size_of(selected)
+    end
+    return math.max((node_size or redis.call('DBSIZE')) - size_of_numbered() - (hidden or 0), 0)
   end
 
   -- Returns true if database 0 is selected, and no other is known to have a key on this node.
@@ -116,10 +126,15 @@ local function node_keys()
     return selected == 0 and not keys.is_estimated() and size_of_numbered() == 0
   end
 
+  local function is_selected(name)
+    return keys.database_of(name) == selected and not (hidden and redis.call('KW.HIDES', name) == 1)
+  end
+
   function keys.page(cursor)
+    keys.ask_module()
     local reply, names = redis.call('SCAN', cursor, 'MATCH', (prefixes[selected] or '') .. '*', 'COUNT', 5000), {}
     for _, name in ipairs(reply[2]) do
-      names[#names + 1] = keys.database_of(name) == selected and name or nil
+      names[#names + 1] = is_selected(name) and name or nil
     end
     return names, reply[1]
   end
@@ -143,7 +158,7 @@ local function node_keys()
   function keys.random()
     for _ = 1, 100 do
       local name = redis.call('RANDOMKEY')
-      if not name or keys.database_of(name) == selected and not is_internal(name) then
+      if not name or is_selected(name) and not is_internal(name) then
         return name
       end
     end

@@ -12,13 +12,7 @@ local function key_measurer(limit, budget)
   end
 end
 
--- Returns the key's type if it can be copied in parts. Only DUMP has the state of a stream's idempotent producers.
-local function divisible_type(key)
-  local name = redis.pcall('TYPE', key).ok
-  for _, field in ipairs(name == 'stream' and redis.call('XINFO', 'STREAM', key) or {}) do
-    if field == 'idmp-duration' then
-      return nil
-    end
-  end
-  return name and string.find(' string list set zset hash stream ', ' ' .. name .. ' ', 1, true) and name
+-- Returns true if the key can be copied in parts. Requires the module.
+local function is_divisible(key)
+  return redis.call('KW.PARTS', 'DIVIDES', key) == 1
 end

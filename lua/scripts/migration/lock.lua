@@ -22,7 +22,7 @@ local function select_keys(candidates, lock_hash, are_small, limit)
     end
     if key ~= backup and key ~= lock_hash then
       local size = not are_small and size_of(key) or 0
-      if has_parts and size > large_bytes and divisible_type(key) then
+      if has_parts and size > large_bytes and is_divisible(key) then
         needs_parts = true
         break
       elseif size > allowed_bytes then

@@ -2,7 +2,7 @@
 -- first one. ARGV: deadline, that total, how many keys to inspect per slot, the size of a large key, 1 if such a key can
 -- be copied in parts, then the slots.
 --
--- Returns six values per slot: its number, its key count, the size and name of the largest key that moves whole, the name
+-- Returns five values per slot: its number, its key count, the size of the largest key that moves whole, the name
 -- of a key of a numbered database or "", and the bytes to copy in parts.
 --#include prologue
 --#include key_size
@@ -14,15 +14,15 @@ for i = 6, #ARGV do
   if #reply > 0 and (total + count > max_total or reply[#reply] > 0) then
     break
   end
-  local largest_size, largest_key, database_key, divisible = 0, '', '', 0
+  local largest_size, database_key, divisible = 0, '', 0
   local keys = count > 0 and redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[i], max_inspected) or {}
   for n = 1, #keys do
     local key = keys[n]
     local size = size_of(key)
-    if has_parts and size > large_bytes and divisible_type(key) then
+    if has_parts and size > large_bytes and is_divisible(key) then
       divisible = divisible + size
     elseif size > largest_size then
-      largest_size, largest_key = size, key
+      largest_size = size
     end
   end
   -- One search is cheaper than one per key, and usually finds nothing.
@@ -32,7 +32,7 @@ for i = 6, #ARGV do
     end
   end
   total = total + count
-  for _, value in ipairs({ tonumber(ARGV[i]), count, largest_size, largest_key, database_key, divisible }) do
+  for _, value in ipairs({ tonumber(ARGV[i]), count, largest_size, database_key, divisible }) do
     reply[#reply + 1] = value
   end
 end

@@ -4,9 +4,22 @@
 -- error of MIGRATE or 0.
 --#include ../events
 
+-- Copies keys to the target, and returns the reply or the error. `ticket` is described in module/migration_guards.c.
+-- ARGV[3] to ARGV[6] are the host, the port, the AUTH arguments with a newline before each, and the timeout.
+local function migrate(keys, ticket)
+  local command = { 'MIGRATE', ARGV[3], ARGV[4], '', ticket, ARGV[6], 'COPY', 'REPLACE' }
+  for arg in string.gmatch(ARGV[5], '\n([^\n]+)') do
+    command[#command + 1] = arg
+  end
+  command[#command + 1] = 'KEYS'
+  for i = 1, #keys do
+    command[#command + 1] = keys[i]
+  end
+  return redis.pcall(unpack(command))
+end
+
 return with_marker('mute', function(is_muted)
   --#include prologue
-  --#include migrate
 
   local backup, keeps_values, lists_names, ticket = ARGV[2], ARGV[7] == '1', ARGV[8] == '1', ARGV[9]
   local FIRST_COUNT = 10 -- for each slot, the number of its keys and then their names
@@ -74,7 +87,7 @@ return with_marker('mute', function(is_muted)
     if has_expiries or lists_names then
       add_to_reply(live_keys, live_expiries)
     end
-    local reply = migrate(keys, ticket, 0)
+    local reply = migrate(keys, ticket)
     if reply.err then
       return reply
     end

@@ -215,7 +215,7 @@ class Changes(AttachedTest):
         replica.freeze()  # holds the migration in its first window
         self.addCleanup(replica.thaw)
 
-        for args in (["reshard", "--only", slot_of(key), "--from", 1, "--to", 2, "--large"], ["ops", "watch"]):
+        for args in (["reshard", "--only", slot_of(key), "--from", 1, "--to", 2], ["ops", "watch"]):
             master, slave = pty.openpty()
             self.addCleanup(os.close, master)
             self.addCleanup(os.close, slave)

@@ -390,6 +390,8 @@ class FormerPrimaries(Base):
         status, text = self.cli("reshard", "--slots", 1, "--from", successor.addr, "--to", self.other.addr)
         self.assertEqual(status, 1, text)
         self.assertIn("`keyway-cli node remove %s`" % self.old.addr, text)
+        plan = self.assertSucceeds("reshard", "--slots", 1, "--from", successor.addr, "--to", self.other.addr, "--dry-run")
+        self.assertIn("will wait, because the former primary " + self.old.addr, plan)
         self.assertIn(self.old.addr + " is a former primary", self.cli("status", "--json")[1])
         self.assertIn("Warning: Make sure that the removed node's process has exited", self.assertSucceeds("node", "remove", self.old.addr))
         self.shard.remove(self.old)

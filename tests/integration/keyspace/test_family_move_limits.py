@@ -1,10 +1,13 @@
-"""A change of the key families keeps to its pause limit, and announces each key that expires in the meantime once."""
+"""A change of the key families copies keys of any size while they are in use, keeps to its pause limit, and announces each key that expires in the meantime once."""
 
 import collections
 import contextlib
 import time
 
+import pytest
+
 import harness
+import large_keys
 from family_harness import DEL, SET, MovesTest
 from harness import ReplyError, wait_until
 
@@ -21,12 +24,6 @@ class LimitsTest(MovesTest):
     def family_lines(self):
         return self.meta.leader().keyway("GET", "families", "of-all-proxies") or b""
 
-    def primaries(self):
-        return [self.cluster.primary_of(shard) for shard in range(2)]
-
-    def dumps(self):
-        return sum(node.calls("dump") for node in self.primaries())
-
     def wait_until_paused(self, key):
         with self.cluster.owner(harness.slot_of(key)).client() as node:
             wait_until(lambda: isinstance(node("EXISTS", key), ReplyError), 30, "the keys to pause")
@@ -37,115 +34,185 @@ class LimitsTest(MovesTest):
         self.assertEqual((self.family_lines(), [key for key in self.stored() if key.startswith("app:{")]), (self.original, []))
 
 
-class Sizes(LimitsTest):
-    def assert_too_large(self, *commands):
-        self.c.pipeline([("DEL", KEY), *commands])
+class Copies(LimitsTest):
+    """A plain server gets the same commands, and must agree."""
+
+    def setUp(self):
+        super().setUp()
+        self.plain = self.enterContext(self.enterContext(harness.Server()).client())
+
+    def both(self, *commands):
+        def run(client):
+            return ["error" if isinstance(reply, ReplyError) else reply for reply in client.pipeline(commands)]
+
+        self.assertEqual(run(self.c), run(self.plain), commands[:4])
+
+    @pytest.mark.core
+    @pytest.mark.asan
+    def test_every_type_moves_while_it_changes(self):
+        values = [kind("app:%d:%s" % (size, kind.__name__), size) for kind in large_keys.TYPES for size in (700, 20000 if kind is large_keys.String else 6000)]
+        for value in values:
+            self.both(*value.fill(), ("PEXPIREAT", value.key, 4000000000000))
+        for command in (SET, DEL):
+            self.wait_for_replicas()
+            change = self.start_change(*command, "FORCE")
+            while change.is_alive():
+                self.both(*(write for value in values for write in value.write()))
+            self.assertEqual(change.finish(), b"OK")
+            for value in values:
+                self.assertIsNone(large_keys.difference(value.read(self.c), value.read(self.plain)), value.key)
+                self.both(("PEXPIRETIME", value.key))
+            self.assertEqual(len(self.stored()), len(values))
+
+    def test_large_values_are_never_dumped(self):
+        """MEMORY USAGE would sample only their small elements."""
+        elements = (*range(10000), *[b"%d" % i + bytes(1 << 20) for i in range(8)], *range(10000))
+        self.both(*[command for e in elements for command in (("RPUSH", KEY, e), ("XADD", KEY + "s", "1-*", "f", e))])
         self.wait_for_replicas()
-        dumps = self.dumps()
-        self.assertRegex(str(self.c(*SET)), r"a key .* would block its node.*\. No changes were made\. Add FORCE")
-        self.assertEqual(self.dumps(), dumps)
+        dumps = [node.calls("dump") for node in self.primaries()]
+        self.c.ok(*SET)
+        self.assertEqual([node.calls("dump") for node in self.primaries()], dumps)
+        self.both(("LRANGE", KEY, 0, -1), ("XRANGE", KEY + "s", "-", "+"))
 
-    def test_few_large_elements_among_small_ones(self):
-        small, large = range(10000), [b"%d" % i + bytes(4 << 20) for i in range(8)]
-        for command, words in (("RPUSH", lambda e: [e]), ("SADD", lambda e: [e]), ("HSET", lambda e: [e, 1]), ("ZADD", lambda e: [isinstance(e, bytes) + 0, e])):
-            with self.subTest(command):
-                self.assert_too_large(*[(command, KEY, *words(element)) for element in (*small, *large, *small)])
-        self.assert_too_large(*[("XADD", KEY, "*", "f", element) for element in (*small, *large, *small)])
+    def test_changes_without_an_event_reach_the_copy(self):
+        key = "app:0:a"  # the first to be copied
+        self.fill(20000)
+        self.both(*[("XADD", key, n, "f", 1) for n in (1, 2, 3)], ("XGROUP", "CREATE", key, "g", 0), ("XREADGROUP", "GROUP", "g", "c", "STREAMS", key, ">"))
+        change = self.start_change(*SET, "FORCE")
+        with self.cluster.owner(harness.slot_of(key)).client() as direct:
+            with self.leader_stopped(lambda: self.stored_count() > 22000):
+                self.both(("XACK", key, "g", 1))
+                direct.pipeline([("MULTI",), ("XACK", key, "g", 2)])
+            self.wait_until_paused(key)
+            self.assertEqual(direct("EXEC"), [self.plain("XACK", key, "g", 2)])
+        self.assertEqual(change.finish(), b"OK")
+        self.both(("XPENDING", key, "g"))
 
-    def test_backlog_with_small_jobs_at_its_head_is_not_learned(self):
-        self.c.pipeline([("LPUSH", "bull:mail:wait", bytes(100000))] * 100 + [("LPUSH", "bull:mail:wait", *["y" * 200] * 300)])
-        self.wait_for_replicas()
-        dumps = self.dumps()
-        self.assertIn("would block its node for more than 125 ms", str(self.c(*LEARN, 500)))
-        self.assertEqual((self.dumps(), self.families()), (dumps, []))
+    @pytest.mark.core
+    def test_clients_see_each_key_once(self):
+        names = sorted(b"app:%d:key" % i for i in range(10000)) + [b"bull:mail:%05d" % i for i in range(10000)]
+        self.c.pipeline([("HSET", name, "data", 1) for name in names])
+        for command in ((*LEARN, 60000), (*SET, "FORCE")):
+            self.wait_for_replicas()
+            change = self.start_change(*command)
+            for stage in ("copy", "clean"):
+                with self.subTest(command=command, stage=stage), self.leader_stopped(lambda stage=stage: self.nodes_have(stage) and self.stored_count() > 22000):
+                    self.assertEqual(self.c("DBSIZE"), len(names))
+                    self.assertIn(b"db0:keys=20000,", self.c("INFO", "keyspace"))
+                    self.assertLessEqual(set(self.c.pipeline([("RANDOMKEY",)] * 100)), set(names))
+                    self.assertTrue(sorted(self.c("KEYS", "*")) == names)
+                    self.assertTrue(sorted(self.c("EVAL", "return redis.call('KEYS', '*')", 0)) == names)
+            self.assertEqual(change.finish(), b"OK")
 
-    def test_many_small_elements(self):
-        self.assert_too_large(*[("SADD", KEY, *["m%d" % i for i in range(n, n + 1000)]) for n in range(0, 300000, 1000)])
-        self.c.ok(*SET, "FORCE")
-        self.assertEqual(self.c("SCARD", KEY), 300000)
+    @pytest.mark.core
+    def test_a_hash_outlives_its_expired_field(self):
+        keys = ["app:%d:hash" % i for i in range(2000)]
+        self.c.pipeline([("HSET", key, "kept", 1, "expires", 1) for key in keys])
+        start_ms = int(time.time() * 1000) + 200
+        if isinstance(self.c.pipeline([("HPEXPIREAT", key, start_ms + i // 2, "FIELDS", 1, "expires") for i, key in enumerate(keys)])[0], ReplyError):
+            self.skipTest("this server's fields cannot expire")
+        for command in (SET, DEL) * 2:
+            self.c.ok(*command, "FORCE")
+            self.assertEqual((self.c("EXISTS", *keys), len(self.stored())), (len(keys), len(keys)))
 
-    def test_pending_entries(self):
-        groups = [[("XGROUP", "CREATE", KEY, n, 0), ("XREADGROUP", "GROUP", n, "c", "STREAMS", KEY, ">")] for n in range(60)]
-        self.assert_too_large(*[("XADD", KEY, "*", "f", 1)] * 5000, *sum(groups, []))
+    @pytest.mark.core
+    def test_large_keys_keep_arriving(self):
+        self.c.ok("SET", "app:1:a", 1)
+        change, count = self.start_change(*SET), 0
+        while change.is_alive():
+            self.c.pipeline([("HSET", "app:%d:job" % count, "data", bytes(70000)), ("DEL", "app:%d:job" % (count - 10))])
+            count += 1
+        self.assertEqual((change.finish(), self.c("DBSIZE")), (b"OK", 1 + min(count, 10)))
 
-    def test_key_that_grows_after_the_scan(self):
-        self.fill(3000)
-        self.c.ok("SET", KEY, "x")
-        with self.cluster.owner(harness.slot_of(KEY)).client() as direct:
-            direct.pipeline([("MULTI",), ("SETRANGE", KEY, 30 << 20, "x")])
-            change = self.start_change(*SET)
-            self.wait_until_paused(KEY)
-            direct.ok("EXEC")
-        self.assertIn("would block its node", str(change.finish()))
-        self.assert_filled(self.c, 3000)
-        self.assertEqual(self.c("STRLEN", KEY), (30 << 20) + 1)
-        self.assert_unchanged()
+    def test_the_number_of_keys_stays_the_same(self):
+        self.c.pipeline([("HSET", "bull:mail:%d" % i, "data", 1) for i in range(300)])
+        changes = harness.Worker(self.connect(0).pipeline, [(*LEARN, 60000), (*DEL[:3], "bull:mail")] * 10)
+        while changes.is_alive():
+            self.assertEqual(self.c("DBSIZE"), 300)
+        self.assertEqual(set(changes.finish()), {b"OK"})
+
+    def test_a_flush_leaves_no_copy(self):
+        for flush in ("FLUSHALL", "FLUSHDB"):
+            self.fill(10000)
+            self.c.pipeline([("SELECT", 2), *[("SET", n, 1) for n in range(10)], ("SELECT", 0)])  # FLUSHDB then deletes key by key
+            change = self.start_change(*(DEL if self.families() else SET), "FORCE")
+            with self.leader_stopped(lambda: self.stored_count() > 12000):
+                self.c.ok(flush)
+            self.assertEqual((change.finish(), [key for key in self.stored() if "app" in key]), (b"OK", []))
+
+    def test_an_evicted_copy_is_not_a_lost_key(self):
+        target = self.cluster.owner(harness.slot_of("app"))
+        tag = next(tag for tag in "ab" if self.cluster.owner(harness.slot_of(tag)) is not target)
+        names = ["app:{%s}%d" % (tag, i) for i in range(20000)]
+        self.c.pipeline([("SET", name, 1, "EX", 3600) for name in names])
+        change = self.start_change(*SET[:4], "{app}:*", "FORCE")
+        with self.leader_stopped(lambda: target("DBSIZE") > 1000):
+            target("CONFIG", "SET", "maxmemory-policy", "volatile-random", "maxmemory", 1)
+            wait_until(lambda: target("DBSIZE") < 100, 30, "the evictions")
+            target("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", 0)
+        self.assertEqual((change.finish(), self.c("EXISTS", *names)), (b"OK", len(names)))
+
+    def test_a_forced_change_keeps_the_keys_that_have_new_names(self):
+        self.c.ok("MSET", "app:{1}:a", "tagged", "app:2:a", "plain")
+        change = self.start_stalled_copy(*SET, "FORCE")
+        self.assertRaisesRegex(ReplyError, "can still be canceled", self.meta.leader().keyway, "FAMILY", "CANCEL")
+        self.allow_moves()
+        self.assertEqual((change.finish(), self.c("MGET", "app:1:a", "app:2:a")), (b"OK", [b"tagged", b"plain"]))
 
 
 class Pauses(LimitsTest):
-    def timed_change(self, on_pause=lambda: None):
-        """Returns the reply, and for how many seconds the keys paused."""
+    def test_writes_that_cannot_be_followed_need_a_longer_limit(self):
+        def pop(c):
+            count = 0
+            while not self.stopping.is_set():
+                count += c.ok("SPOP", key) is not None
+            return count
+
+        key = "bull:mail:stalled"
+        self.c.pipeline(large_keys.Set(key, 300000).fill())
         self.wait_for_replicas()
-        with self.primaries()[0].client() as direct:
-            direct.ok("MULTI")  # delays the first batch
+        popper = harness.Worker(pop, self.connect(0))
+        self.assertRegex(str(self.c(*LEARN, 500)), r"cannot be copied while clients write to them, so the family would pause for up to \d+ ms")
+        self.assert_unchanged()
+        self.c.ok(*LEARN, 60000)
+        self.stopping.set()
+        self.assertEqual(popper.finish() + self.c("SCARD", key), 300000)
+
+    def timed_change(self, on_pause):
+        """Returns the change. The keys must not pause for much longer than the limit."""
+        self.fill(100)
+        self.wait_for_replicas()
+        with self.locked("app:1:key"):  # keeps the nodes draining
             change = self.start_change(*SET)
             self.wait_until_paused("app:0:key")
             start = time.monotonic()
             on_pause()
         self.assertEqual(self.c("GET", "app:0:key"), b"0")
-        return change.finish(), time.monotonic() - start
+        self.assertLess(time.monotonic() - start, 1.5 * LIMIT_S * harness.TIME_SCALE)
+        return change
 
-    def test_slow_move_goes_back_without_another_scan(self):
-        def slow_down(c):
-            while not self.stopping.is_set():
-                c.ok("DEBUG", "SLEEP", 0.015)
-
-        self.fill(50000)
-        for n in range(300):
-            self.c.ok("MSET", *[word for i in range(1000) for word in ("{%d}other:%d" % (n, i), 1)])
-        sleepers = []
-        reply, seconds = self.timed_change(lambda: sleepers.extend(harness.Worker(slow_down, self.enterContext(node.client())) for node in self.primaries()))
-        self.stopping.set()
-        for sleeper in sleepers:
-            sleeper.finish()
-        self.assertRegex(str(reply), r"would pause for more than 2000 ms\. No changes were made\. Add FORCE")
-        self.assertLess(seconds, 1.5 * LIMIT_S * harness.TIME_SCALE)
-        self.assert_filled(self.c, 50000)
-        self.assert_unchanged()
-
-    def test_failing_target_is_a_reason_to_try_again(self):
+    def test_failing_target_pauses_no_key(self):
         self.fill(100)
-        self.addCleanup(self.allow_moves)
-        self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|next", "+kw.move|delete")
-        reply, seconds = self.timed_change()
-        self.assertRegex(str(reply), r"NOPERM.*Try again\.$")
-        self.assertLess(seconds, 1.5 * LIMIT_S * harness.TIME_SCALE)
+        change = self.start_stalled_copy(*SET)
+        self.assertEqual((self.c("INCR", "app:1:new"), self.phase()), (1, "copy"))
+        self.assertRegex(str(change.finish()), r"NOPERM.*Try again\.$")
         self.assert_unchanged()
-        self.allow_moves()
-        self.c.ok(*SET)
         self.assert_filled(self.c, 100)
 
-    def test_learning_goes_back(self):
-        self.c.pipeline([("HSET", "bull:mail:%d" % i, "data", i) for i in range(100)])
-        self.wait_for_replicas()
-        self.addCleanup(self.allow_moves)
-        self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|next", "+kw.move|restore")
-        self.assertIn("NOPERM", str(self.c(*LEARN, 500)))
-        self.allow_moves()
+    def test_long_transaction_is_a_reason_to_try_again(self):
+        self.assertRegex(str(self.timed_change(lambda: self.c("GET", "app:0:key")).finish()), r"transaction uses its keys.*Try again\.$")
         self.assert_unchanged()
-        self.assertEqual(sum(node("DBSIZE") for node in self.primaries()), 100)
-        self.assertEqual(self.c.pipeline([("HGET", "bull:mail:%d" % i, "data") for i in range(100)]), [b"%d" % i for i in range(100)])
 
     def test_lagging_replica_is_a_reason_to_try_again(self):
-        self.fill(3000)
         replica = self.cluster.replicas_of(self.primaries()[0])[0]
         self.addCleanup(replica, "CLIENT", "UNPAUSE")
-        self.assertRegex(str(self.timed_change(lambda: replica("CLIENT", "PAUSE", 600000, "WRITE"))[0]), r"Try again\.$")
+        change = self.timed_change(lambda: replica("CLIENT", "PAUSE", 600000, "WRITE"))
         replica("CLIENT", "UNPAUSE")
+        self.assertRegex(str(change.finish()), r"Try again\.$")
         self.assert_unchanged()
         self.wait_for_replicas()
         self.c.ok(*SET)
-        self.assert_filled(self.c, 3000)
+        self.assert_filled(self.c, 100)
 
 
 class Notifications(LimitsTest):
@@ -200,29 +267,33 @@ class Notifications(LimitsTest):
                 self.c.ok(*change)
 
     def stall_until_gone(self, keys, ttl_ms, remove=lambda: None):
-        """The keys disappear while they exist under both names."""
+        """The keys disappear while they are frozen."""
         self.c.pipeline([("SET", key, 1, "PX", ttl_ms) for key in keys])
         change = self.start_stalled_change(*SET)
         remove()
         wait_until(lambda: not any(node.info().get("db0") for node in self.primaries()), 30, "the keys to disappear")
         return change
 
-    def test_both_copies_expire(self):
+    def test_frozen_keys_expire(self):
         keys = ["app:%d:ttl" % i for i in range(100)]
         with self.announced_once(keys):
             change = self.stall_until_gone(keys, 1500)
             self.allow_moves()
             self.assertEqual(change.finish(), b"OK")
 
-    def test_keys_expire_during_a_move_that_is_canceled(self):
+    def test_keys_expire_under_both_names(self):
         keys = ["app:%d:ttl" % i for i in range(100)]
-        with self.announced_once(keys):
-            change = self.stall_until_gone(keys, 1500)
-            self.meta.leader().keyway("FAMILY", "CANCEL")
-            self.assertIn("canceled", change.finish().text)
-            self.allow_moves()
+        for cancels in (True, False):
+            with self.announced_once(keys):
+                self.c.pipeline([("SET", key, 1, "PX", 2000) for key in keys])
+                with self.locked("app:other:key"):
+                    change = self.start_change(*SET, "FORCE")
+                    wait_until(lambda: not self.stored(), 30, "the keys to expire")
+                    if cancels:
+                        self.meta.leader().keyway("FAMILY", "CANCEL")
+                self.assertIn("canceled" if cancels else "OK", str(change.finish()))
 
-    def test_both_copies_are_evicted(self):
+    def test_frozen_keys_are_evicted(self):
         def limit_memory(size):
             for node in self.primaries():
                 node("CONFIG", "SET", "maxmemory", size, "maxmemory-policy", "volatile-random" if size else "noeviction")
@@ -233,4 +304,4 @@ class Notifications(LimitsTest):
             change = self.stall_until_gone(keys, 600000, lambda: limit_memory(1))
             limit_memory(0)
             self.allow_moves()
-            change.finish()  # it may go back, because the shards were full
+            self.assertEqual(change.finish(), b"OK")

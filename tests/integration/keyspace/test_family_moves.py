@@ -268,18 +268,12 @@ class Moves(MovesTest):
         setup = "MSET zero 0 app:4:a mine app:5:v x app:6:v y; RPUSH list 5 6; SELECT 1; SET app:2:a one; SELECT 2; SET two 2; SELECT 3; SET three 3"
         self.c.pipeline([command.split() for command in setup.split(";")] + [("SELECT", 0)])
         proxy = self.start_proxy({**self.directives, "workers": 1})
-        replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
-        replica.freeze()  # keeps the keys frozen
-        try:
-            change = self.start_change(*SET, "FORCE")
-            with self.cluster.owner(harness.slot_of("app:1:a")).client() as node:
-                wait_until(lambda: isinstance(node("DBSIZE"), ReplyError), 30, "the keys to be frozen")
-            clients = [self.enterContext(proxy.client()) for _ in cases]
-            for c, (text, _) in zip(clients, cases):
-                c.send(b"".join(harness.encode(*command.split()) for command in text.split(";")))
-            self.enterContext(proxy.client()).ok("GET", "zero")
-        finally:
-            replica.thaw()
+        change = self.start_stalled_change(*SET)
+        clients = [self.enterContext(proxy.client()) for _ in cases]
+        for c, (text, _) in zip(clients, cases):
+            c.send(b"".join(harness.encode(*command.split()) for command in text.split(";")))
+        self.enterContext(proxy.client()).ok("GET", "zero")
+        self.allow_moves()
         self.assertEqual(change.finish(), b"OK")
         for c, (text, wanted) in zip(clients, cases):
             self.assertEqual(c.read_n(text.count(";") + 1)[-len(wanted) :], wanted, text)
@@ -328,7 +322,7 @@ class Moves(MovesTest):
     def test_families_of_another_cluster_are_ignored(self):
         other = harness.Cluster(1)
         self.addCleanup(other.stop)
-        other.nodes[0]("KW.MOVE", "SET", 2**62, 1, "settled", "", bytes([0, 3, 1, 5]) + b"app:", "app {app}:*")
+        other.nodes[0]("KW.MOVE", "SET", 2**62, 1, "settled", "", bytes([0, 3, 1, 5]) + b"app:", "app {app}:*", "")
         self.c.ok("SET", "app:1:a", 1)
         self.c.ok("FUNCTION", "RESTORE", other.nodes[0]("FUNCTION", "DUMP"), "REPLACE")
         self.assertEqual([self.cluster.primary_of(shard)("KW.FAMILIES", 2**61) for shard in range(2)], [None, None])
@@ -420,17 +414,12 @@ class Moves(MovesTest):
     def test_cancel(self):
         self.fill(20000)
         self.assertExit(self.keyway("families", "cancel"), FAILED, "no change")
-        replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
-        change = self.start_stalled_change(*SET)
-        replica.freeze()  # no batch is confirmed for a second, until it leaves the in-sync set
-        try:
-            self.allow_moves(nodes=[node for node in self.cluster.nodes if node is not replica])
-            self.assertEqual(self.c("SET", "other", 1), b"OK")
-            self.assertSuccess(self.keyway("families", "cancel"))
-            self.assertIn("canceled", change.finish().text)
-            self.assertSuccess(self.keyway("families", "cancel"))  # must not reverse the reversal
-        finally:
-            replica.thaw()
+        change = self.start_change(*SET)
+        self.addCleanup(self.allow_moves)
+        with self.leader_stopped(lambda: self.stored_count() > 21000):
+            self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|next")
+        self.assertSuccess(self.keyway("families", "cancel"))
+        self.assertIn("canceled", change.finish().text)
         self.assert_filled(self.c, 20000)
         self.assertEqual((self.families(), [key for key in self.stored() if "{" in key]), ([], []))
 
@@ -512,7 +501,7 @@ class Moves(MovesTest):
         leave_free(7, 90)  # enough only if the keys were spread over both shards
         self.assertIn("of its maxmemory free", self.c(*SET, "FORCE").text)
         target("CONFIG", "SET", "maxmemory", 0)
-        change = self.start_stalled_change(*SET)
+        change = self.start_stalled_copy(*SET)
         leave_free(5, 95)
         self.allow_moves()
         self.assertIn("of its maxmemory free", str(change.finish()))
@@ -658,6 +647,9 @@ class Crashes(MovesTest):
         if phase == "move":
             change = self.start_stalled_change(*SET)
             self.allow_moves()
+        elif phase in ("copy", "clean"):
+            change = self.start_change(*SET, "FORCE")
+            wait_until(lambda: self.nodes_have(phase) and self.stored_count() > self.KEYS, 60, "the phase")
         else:
             with self.cluster.primary_of(1).client() as direct:
                 direct.ok("MULTI")  # delays the decision
@@ -669,7 +661,7 @@ class Crashes(MovesTest):
         self.assert_filled(self.c, self.KEYS)
         wait_until(lambda: self.phase() == "", 30, "the change to end")
         self.healthy()
-        if phase == "move":
+        if phase in ("move", "clean"):
             self.assertEqual(self.families(), ["app"])
         self.assertEqual(self.stored(), sorted(("app:{%d}:key" if self.families() else "app:%d:key") % i for i in range(self.KEYS)))
 
@@ -702,6 +694,18 @@ class Crashes(MovesTest):
     def test_primary_during_the_move(self):
         self.crash_during("move", self.restart_primary)
 
+    def test_leader_during_the_copy(self):
+        self.crash_during("copy", self.restart_leader)
+
+    def test_primary_during_the_copy(self):
+        self.crash_during("copy", self.restart_primary)
+
+    def test_leader_while_the_originals_are_deleted(self):
+        self.crash_during("clean", self.restart_leader)
+
+    def test_primary_while_the_originals_are_deleted(self):
+        self.crash_during("clean", self.restart_primary)
+
     def test_proxy_during_the_move(self):
         self.crash_during("move", self.restart_proxy)
 
@@ -716,3 +720,17 @@ class NewService(MovesTest):
             wait_until(lambda: meta.leader().keyway("GET", "families", "of-all-proxies") == b"app app:{*}:*", 30, "the families")
             with self.start_proxy({"meta-nodes": meta.addresses(), "meta-secret": meta.secret}).client() as c:
                 self.assert_filled(c, 10)
+
+
+class RestoredService(MovesTest):
+    def test_does_not_abandon_a_change_that_has_ended(self):
+        self.fill(100)
+        backup, change = os.path.join(self.directory, "metadata"), self.start_stalled_copy(*SET)
+        self.assertSuccess(self.cli("meta", "backup", backup))
+        self.allow_moves()
+        self.assertEqual(change.finish(), b"OK")
+        self.meta.leader().kill()
+        with meta_harness.MetaCluster(1) as meta:
+            self.assertSuccess(self.cli("meta", "restore", backup, "--meta", meta.leader().addr, meta=False))
+            wait_until(lambda: not meta.leader().keyway("GET", "families", "change"), 30, "the change to end")
+            self.assertEqual((meta.leader().keyway("GET", "families", "of-all-proxies"), len(self.stored())), (b"app app:{*}:*", 100))

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 import harness
+import large_keys
 import meta_harness
 from harness import wait_until
 from learning_harness import LEARN_S, LearningTest
@@ -221,36 +222,42 @@ class Certain(QueueTest):
 
 @pytest.mark.core
 class Large(QueueTest):
-    def test_a_queue_with_history_gets_a_warning_with_a_command_that_works(self):
+    def test_a_queue_with_history_is_learned(self):
         self.fill("bull:mail:done-%d", 0, 30000)
+        self.c.pipeline(large_keys.SortedSet("bull:mail:completed", 100000).fill())
         self.jobs("bull:mail")
-        wait_until(lambda: "The job queue bull:mail:* spans" in self.status(), LEARN_S, "the warning")
-        (command,) = re.findall(r"`keyway-cli (families learn .*?)`", self.status())
-        self.assertEqual(self.advice()["bull:mail:*"]["fix"], "keyway-cli " + command)
-        self.assertSuccess(self.cli(*shlex.split(command), *self.proxy_option(), meta=False))
-        wait_until(lambda: "job queue" not in self.status(), LEARN_S, "the warning to end")
+        self.wait_learned("bull:mail")
         self.assertEqual(sum(map(len, self.stored(LEARNED + "bull:mail:done-*"))), 30000)
+        self.assertLess(int(re.search(r"'bull:mail'. Moved 3\d{4} keys, which paused for (\d+) ms", self.events())[1]), 500)
 
-        # No single pause could move them back.
-        self.fill("bull:mail:done-%d", 0, 4000, ("HSET", "data", "x" * 20000))
+        # Migrating its slot key by key would pause its scripts until the last job has moved.
+        source, target = sorted(self.nodes, key=lambda node: -node("DBSIZE"))[:2]
+        slot = harness.slot_of(source("KEYS", LEARNED + "bull:mail:wait")[0])
+        self.assertSuccess(self.cli("reshard", "--only", "%d-%d" % (slot, slot), "--from", source.addr, "--to", target.addr))
+        if not harness.has_atomic_migration():
+            self.assertRegex(self.events(), r"Relocated the job queues of slot %d\. Moved 3\d{4} keys" % slot)
+        self.assertEqual(len(target("KEYS", LEARNED + "bull:mail:done-*")), 30000)
+
         self.assertSuccess(self.cli("families", "del", "bull:mail", *self.proxy_option(), meta=False))
         self.assertEqual(self.families(), set())
-        self.assertIn("Narrowed key family 'bull:mail'", self.events())
+        self.assertEqual(self.c("ZCARD", "bull:mail:completed"), 100000)
         self.assertEqual([len(names) > 9000 for names in self.stored("bull:mail:done-*")], [True] * 3)
         self.assertEqual(sum(map(len, self.stored("*done-*"))), 30000)
         self.wait_states({"bull:mail:*": "denied"})
         self.assert_jobs("bull:mail", *self.finish())
 
-    def test_a_large_list_with_a_small_head_stays(self):
+    def test_a_queue_that_cannot_be_followed_gets_a_warning_with_a_command_that_works(self):
         for _ in range(30):
             self.c.ok("LPUSH", "bull:video:completed", *["x" * 100000] * 10)
         self.c.ok("LPUSH", "bull:video:completed", *["y" * 200] * 300)
         self.jobs("bull:video")
-        self.wait_states({"bull:video:*": "advised"})
-        self.assertIn("a key is so large", self.advice()["bull:video:*"]["reason"])
-        self.c.ok("DEL", "bull:video:completed")
-        self.wait_learned("bull:video")
-        self.assert_jobs("bull:video", *self.finish())
+        self.repeat(lambda n: [("LSET", "bull:video:completed", 0, n)], 1)
+        wait_until(lambda: "The job queue bull:video:* spans" in self.status(), LEARN_S, "the warning")
+        (command,) = re.findall(r"`keyway-cli (families learn .*?)`", self.status())
+        self.assertEqual(self.advice()["bull:video:*"]["fix"], "keyway-cli " + command)
+        self.assertSuccess(self.cli(*shlex.split(command), *self.proxy_option(), meta=False))
+        wait_until(lambda: "job queue" not in self.status(), LEARN_S, "the warning to end")
+        self.assert_jobs("bull:video", self.finish()[0])
         self.c.ok("KEYWAY", "FAMILY", "DEL", "bull:video")
 
 
@@ -337,7 +344,7 @@ class Failures(QueueTest):
 
         self.fill("app:mail:old-%d", 0, 6000, ("HSET", "data", "x" * 20000))
         deletion = harness.Worker(self.proxies[1].client(timeout=2 * LEARN_S), "KEYWAY", "FAMILY", "DEL", "app:mail")
-        wait_until(lambda: b" share " in self.meta.leader().keyway("GET", "families", "of-all-proxies"), LEARN_S, "the first step")
+        wait_until(lambda: b"copy 0 Deleted" in (self.meta.leader().keyway("GET", "families", "change") or b""), LEARN_S, "the copy")
         self.crash_leader()
         if deletion.finish(2 * LEARN_S) != b"OK":  # in doubt
             with self.proxies[1].client(timeout=2 * LEARN_S) as c:

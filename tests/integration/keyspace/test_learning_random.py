@@ -183,7 +183,7 @@ class Random(random_transactions.Comparison, LearningTest):
             got, want = (take_invalidations(*connections) for connections in pair)
             invalidated |= want
             if may_flush and None in got:
-                self.assertEqual(got - invalidated - {None}, set())
+                self.assertEqual(got - invalidated - {None}, set(), "seed %d" % harness.SEED)
             else:
                 self.assertEqual(got, want)
 

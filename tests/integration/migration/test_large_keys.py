@@ -14,8 +14,6 @@ from migration_harness import forbid_atomic_migration
 TAG, SIZE = "{b}", 20000  # on the first shard
 SLOT = harness.slot_of(TAG)
 
-needs_staging = pytest.mark.skipif(harness.server_release().startswith("valkey"), reason="Valkey gets large keys only in an open slot")
-
 
 class Base(harness.ProxyTest):
     """Each test has its own cluster, where a key of 25 KB counts as large."""
@@ -55,10 +53,7 @@ class Base(harness.ProxyTest):
         for kind in types:
             value = kind("%s%s:%d" % (TAG, kind.__name__, len(self.values)), size, len(self.values))
             self.both(*value.fill())
-            if kind is large_keys.Stream and b"idmp-duration" in self.plain("XINFO", "STREAM", value.key):
-                self.both(("DEL", value.key))  # this server's streams cannot be divided
-            else:
-                self.values.append(value)
+            self.values.append(value)
         return self.values[-1].key
 
     def write(self):
@@ -73,10 +68,10 @@ class Base(harness.ProxyTest):
     def start_slowly(self):
         self.service("CONFIG", "SET", "move-share", 1)
         self.start()
-        self.wait_parts(2)
+        self.wait_parts(4)
 
     def parts(self):
-        return int(self.target.info("commandstats").get("cmdstat_restore-asking", "calls=0").split(",")[0][6:])
+        return self.target.calls("kw.parts")
 
     def wait_parts(self, count):
         goal = self.parts() + count
@@ -94,7 +89,7 @@ class Base(harness.ProxyTest):
 
     def compare(self):
         for value in self.values:
-            self.assertTrue(value.read(self.c) == value.read(self.plain), value.key)
+            self.assertIsNone(large_keys.difference(value.read(self.c), value.read(self.plain)), value.key)
             self.both(("PEXPIRETIME", value.key))
         keys = len(self.plain("KEYS", TAG + "*"))
 
@@ -103,7 +98,7 @@ class Base(harness.ProxyTest):
 
         wait_until(lambda: counts() == [0, 0, keys, keys], 30, "one shard to have the keys, and nothing else")
         for node in self.cluster.nodes:
-            wait_until(lambda node=node: b"[" not in node("CLUSTER", "NODES"), 30, "the slot to be stable")
+            wait_until(lambda node=node: b"[" not in node("CLUSTER", "NODES"), 30, "the slot to be stable: %s" % node("CLUSTER", "NODES"))
 
     def restarts(self):
         return self.source.log_tail(10**6).count("Cannot follow a change")
@@ -211,7 +206,6 @@ class Following(Base):
         self.finish()
         self.assertGreater(self.parts(), 5)
 
-    @needs_staging
     def test_clients_do_not_see_the_copy(self):
         key = self.create(large_keys.SortedSet)
         self.c.ok("CONFIG", "SET", "notify-keyspace-events", "KA")
@@ -231,13 +225,11 @@ class Interruptions(Base):
         self.create(*large_keys.TYPES, size=5000)
         self.assertEqual(self.c("WAIT", 1, 30000), 1)
 
-    @needs_staging
     def test_cancel(self):
         self.start_slowly()
         self.service.keyway("CANCEL", "move")
         self.finish(moved=0)
 
-    @needs_staging
     def test_the_target_runs_out_of_memory(self):
         self.start_slowly()
         self.target("CONFIG", "SET", "maxmemory", 100000)
@@ -255,8 +247,11 @@ class Interruptions(Base):
         self.assertEqual(self.parts(), 0)
 
     def test_a_flush_of_database_0_leaves_the_copy(self):
-        """It could be that of another database's key."""
+        """It could be that of another database's key. Valkey gets a set in an open slot, where it could be the only copy."""
+        self.both(("FLUSHDB",))
+        self.create(large_keys.Set)
         self.start_slowly()
+        wait_until(lambda: self.target("KEYS", "*}copy:*"), 30, "the copy")
         self.service.stop()
         copies = self.target("KEYS", "*}cop*")
         self.both(("FLUSHDB",))
@@ -274,9 +269,11 @@ class Interruptions(Base):
 
     def test_the_target_loses_a_copy(self):
         self.start_slowly()
-        with self.target.client() as direct:
-            for name in direct("KEYS", "*copy:*"):
-                self.assertEqual(direct.pipeline([("ASKING",), ("DEL", name)]), [b"OK", 1])
+        self.service.stop()
+        self.target("CONFIG", "SET", "maxmemory-policy", "allkeys-random", "maxmemory", 1)
+        wait_until(lambda: not self.target("DBSIZE"), 30, "the copies to be evicted")
+        self.target("CONFIG", "SET", "maxmemory", 0)
+        self.service.cont()
         self.finish()
 
     def test_the_leader_restarts(self):

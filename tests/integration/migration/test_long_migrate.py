@@ -1,5 +1,8 @@
 """If the source lacks the module, MIGRATE blocks both primaries while it moves a very large key. That is not a failure."""
 
+import itertools
+import os
+import subprocess
 import time
 
 import pytest
@@ -32,13 +35,27 @@ class LongMigrate(harness.ProxyTest):
     def record(self):
         return self.leader.keyway("GET", "operations", "move").decode()
 
-    def test_a_large_key_requires_the_option(self):
-        key, (source, target) = self.cluster.key(0, n=2), self.cluster.nodes[:2]
+    def cli(self, *args):
+        argv = [harness.bin_path("keyway-cli"), *map(str, args), "--meta", self.meta.addresses()[0]]
+        return subprocess.check_output(argv, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, stdin=subprocess.DEVNULL, text=True, timeout=60)
+
+    def test_a_large_key_moves_last_and_the_plan_announces_it(self):
+        source, target = self.cluster.nodes[:2]
+        key = next(key for key in map(str, itertools.count()) if harness.slot_of(key) == 5400)
+        small = [key for key in map(str, range(100)) if harness.slot_of(key) < 5400]
         source("SET", key, "x" * (1 << 20))
-        self.addCleanup(source, "DEL", key)
-        self.leader.keyway("RESHARD", "SLOTS", harness.slot_of(key), "FROM", source.id, "TO", target.id)
-        wait_until(lambda: self.record().startswith("move ended"), 30, "the migration to stop")
-        self.assertRegex(self.record(), "moved=0 .* cannot be copied in parts")
+        self.addCleanup(self.client(), "DEL", key, *small)
+        for name in small:
+            source("SET", name, 1)
+        reshard = ("reshard", "--from", source.id, "--to", target.id)
+        for args in ((*reshard, "--slots", 100), ("rebalance", "--weights", "1=0.5"), ("rebalance", "--by", "keys")):
+            plan = self.cli(*args, "--dry-run")
+            self.assertIn("WHICH", plan)
+            self.assertNotRegex(plan, "Slot 5400|MB|Not every key")
+        notice = r"(?s)Slot 5400 has a key of 1\.\d MB that cannot be copied in parts. .* about \d+ms"
+        self.assertRegex(self.cli("shard", "remove", source.addr, "--dry-run"), notice)
+        self.assertRegex(self.cli(*reshard, "--only", 5400), notice + ".*Migrated 1 of 1 slots")
+        self.assertEqual(target("STRLEN", key), 1 << 20)
 
     @pytest.mark.timing
     def test_no_failover(self):
@@ -52,7 +69,7 @@ class LongMigrate(harness.ProxyTest):
         wait_until(lambda: replica("DBSIZE") == 1 and replica.info("replication")["slave_repl_offset"] == source.info("replication")["master_repl_offset"], 60, "the replica")
         source("SLOWLOG", "RESET")
         forbid_atomic_migration(self.cluster)
-        self.leader.keyway("RESHARD", "SLOTS", harness.slot_of(key), "FROM", source.id, "TO", target.id, "LARGE")
+        self.leader.keyway("RESHARD", "SLOTS", harness.slot_of(key), "FROM", source.id, "TO", target.id)
         wait_until(lambda: " blocking=" in self.record(), 60, "the key's size to be recorded")
         self.leader("CONFIG", "SET", "down-after", DOWN_AFTER_MS)
         for node in self.cluster.nodes[2:]:  # the two primaries are already blocked

@@ -347,8 +347,8 @@ class Migration(harness.ProxyTest):
 
     def test_rebalance_by_keys_and_weights(self):
         source, target = self.primaries()[:2]
-        self.cli("reshard", "--slots", "500", "--from", source["id"], "--to", target["id"], "--large")
-        code, out, err = self.cli("rebalance", "--by", "keys", "--large")
+        self.cli("reshard", "--slots", "500", "--from", source["id"], "--to", target["id"])
+        code, out, err = self.cli("rebalance", "--by", "keys")
         self.assertEqual((code, err), (0, ""), out)
         keys = [self.key_count(node) for node in self.primaries()]
         self.assertLess(max(keys) - min(keys), sum(keys) * 0.02, keys)
@@ -361,7 +361,7 @@ class Migration(harness.ProxyTest):
         self.assertEqual((code, err), (0, ""), out)
         moved = sum(leg["slot_count"] for leg in json.loads(out))
         self.assertEqual(moved, sum(max(0, share - node["slots"]) for share, node in zip((4096, 4096, 8192), self.primaries())))
-        self.cli("rebalance", "--large")
+        self.cli("rebalance")
         self.check_integrity()
 
     def test_rebalance_accepts_many_weights(self):
@@ -626,17 +626,16 @@ class Migration(harness.ProxyTest):
         self.assertEqual(c("GETDEL", "huge"), b"small")
         self.check_integrity()
 
-    def test_large_database_requires_large_option(self):
+    def test_plan_announces_the_delay_of_a_large_database(self):
         if harness.has_atomic_migration():
-            self.skipTest("these nodes move slots of any size")
+            self.skipTest("atomic migration delays no scripts")
         c = self.client()
         c.ok("SELECT", 3)
         for first in range(0, 51000, 1000):
             c.ok("MSET", *[arg for i in range(first, first + 1000) for arg in (i, i)])
-        code, _, err = self.migrate_slot(6232)
-        self.assertEqual(code, 1)
-        self.assertIn("1 slot was not migrated: slot 6232 was skipped because it holds database 3 with 51", err)
-        self.assertEqual(self.migrate_slot(6232, "--large")[::2], (0, ""))
+        code, out, err = self.migrate_slot(6232)
+        self.assertEqual((code, err), (0, ""))
+        self.assertRegex(out, r"(?s)Slot 6232 has 51\d+ keys .* may wait for about 1\.\ds.*Started")
         self.assertEqual(c.ok("MGET", *range(51000)), [b"%d" % i for i in range(51000)])
         c.ok("FLUSHDB")
         self.check_integrity()

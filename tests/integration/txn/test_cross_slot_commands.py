@@ -339,14 +339,6 @@ class Commands(ComparisonTest):
 
     # ---- Settings and advice
 
-    def test_only_copied_values_are_limited(self):
-        self.configure(self.proxy, "cross-slot-max-bytes", 100000)
-        self.c.ok("MSET", "a", os.urandom(200000), "b", os.urandom(200000))
-        self.assertEqual(self.c("EVAL", "return redis.call('APPEND', KEYS[1], 'x') + redis.call('APPEND', KEYS[2], 'x')", 2, "a", "b"), 400002)
-        for command in ("RENAME a c", "COPY a c", "BITOP OR c a b"):
-            self.assertIn("exceeds 'cross-slot-max-bytes'", self.c(*to_argv(command)).text)
-        self.assertEqual(sorted(self.c("KEYS", "*")), [b"a", b"b"])
-
     def test_advice(self):
         self.c.ok("KEYWAY", "ADVICE", "RESET")
         moves = [("bull:%s:wait" % queue, "bull:%s:active" % queue) for queue in "xyz"] + [("rq:job:1", "rq:job:2"), ("rq:job:1", "rq:queues"), "ab"]

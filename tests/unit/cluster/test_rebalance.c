@@ -308,19 +308,19 @@ static void test_no_plan_if_all_shards_leave(void **state) {
 static void test_record_round_trips(void **state) {
     (void)state;
     struct kw_rebalance_shard shards[] = {shard(ID_A, 0, 300), shard(ID_B, 300, 300)};
-    struct kw_migration_op op = {.large = true}, read;
+    struct kw_migration_op op = {0}, read;
     struct kw_str text = {0};
     kw_reshard(&op, &shards[0], &shards[1], 100);
     op.step = KW_MIGRATION_OPEN;
     op.keys = 77;
     for (unsigned slot = 200; slot < 210; slot += 3) kw_slot_set_add(&op.window, slot);
     kw_migration_op_print(&text, &op);
-    assert_string_equal(text.data, "move open total=100 moved=0 left=0 keys=77 large=yes window=200,203,206,209 " ID_A
-                                   ">" ID_B ":200-299");
+    assert_string_equal(text.data,
+                        "move open total=100 moved=0 left=0 keys=77 window=200,203,206,209 " ID_A ">" ID_B ":200-299");
     assert_true(kw_migration_op_parse(&read, text.data, text.len));
     assert_memory_equal(read.transfers, op.transfers, sizeof(*op.transfers));
     assert_memory_equal(&read.window, &op.window, sizeof(op.window));
-    assert_true(read.large && !read.cancelled && read.total == 100 && read.keys == 77);
+    assert_true(!read.cancelled && read.total == 100 && read.keys == 77);
 
     kw_migration_op_transition(&read, KW_MIGRATION_CLAIM);
     kw_migration_op_finish_window(&read, 3);
@@ -329,7 +329,7 @@ static void test_record_round_trips(void **state) {
     kw_migration_op_finish(&read, "a reason\nof two lines");
     kw_str_clear(&text);
     kw_migration_op_print(&text, &read);
-    assert_string_equal(text.data, "move ended total=100 moved=4 left=96 keys=80 large=yes why=a reason?of two lines");
+    assert_string_equal(text.data, "move ended total=100 moved=4 left=96 keys=80 why=a reason?of two lines");
     kw_migration_op_deinit(&read);
     assert_true(kw_migration_op_parse(&read, text.data, text.len));
     assert_string_equal(read.why, "a reason?of two lines");

@@ -12,13 +12,12 @@
       {{ shards }}
 
 - name: Remove shards that have no remaining nodes
-  ansible.builtin.command: >-
-    keyway-cli shard remove {{ item.address }} --large --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
-  environment: "{{ keyway_cli_environment }}"
+  ansible.builtin.include_tasks: migrate.yml
+  vars:
+    keyway_cluster_migration: shard remove {{ item.address }}
   loop: "{{ keyway_cluster_shards_now }}"
   loop_control:
     label: "{{ item.address }}"
-  changed_when: true
   when: ([item.address] + item.replicas) | difference(keyway_cluster_leaving) | length == 0
 
 # Promote a replica that stays in the cluster.

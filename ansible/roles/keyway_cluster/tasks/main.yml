@@ -23,13 +23,22 @@
   changed_when: true
   when: keyway_cluster_known | length == 0
 
+- name: Check that new shards can receive slots
+  ansible.builtin.command: keyway-cli shard add {{ item | first }} --dry-run --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  loop: "{{ keyway_cluster_wanted.values() | list }}"
+  changed_when: false
+  when: keyway_rebalance | bool and keyway_cluster_known | length > 0 and item | intersect(keyway_cluster_known) | length == 0
+
+# A migration can be planned only for a shard that has joined.
 - name: Add new shards
   ansible.builtin.command: >-
     keyway-cli shard add {{ item | first }}
-    {% for replica in item[1:] %}--replica {{ replica }} {% endfor %}{{ '' if keyway_rebalance | bool else '--empty' }}
+    {% for replica in item[1:] %}--replica {{ replica }} {% endfor %}--empty
     --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   loop: "{{ keyway_cluster_wanted.values() | list }}"
+  register: keyway_cluster_added
   changed_when: true
   when: keyway_cluster_known | length > 0 and item | intersect(keyway_cluster_known) | length == 0
 
@@ -50,14 +59,18 @@
     - keyway_cluster_known | length == 0 or item.0.all | intersect(keyway_cluster_known) | length > 0
     - item.1 != item.0.all | first or keyway_cluster_known | length > 0
 
-# A shard has no slots if an earlier run was interrupted just after adding it.
+# A shard also has no slots if an earlier run was interrupted just after adding it. One migration fills all of them.
 - name: Migrate slots to shards that have none
-  ansible.builtin.command: keyway-cli rebalance --meta {{ keyway_meta_nodes }}
-  environment: "{{ keyway_cli_environment }}"
-  changed_when: true
+  ansible.builtin.include_tasks: migrate.yml
+  vars:
+    keyway_cluster_empty: >-
+      {{ keyway_cluster_added.results | select('changed') | map(attribute='item.0') | list
+         + (keyway_cluster_status.stdout | from_json).nodes | selectattr('role', 'eq', 'primary') | selectattr('slots', 'eq', 0)
+         | map(attribute='address') | list }}
+    keyway_cluster_migration: shard add {{ keyway_cluster_empty | first }}
   when:
     - keyway_rebalance | bool and keyway_cluster_known | length > 0
-    - (keyway_cluster_status.stdout | from_json).nodes | selectattr('role', 'eq', 'primary') | selectattr('slots', 'eq', 0) | list | length > 0
+    - keyway_cluster_empty | length > 0
 
 - name: Place the primaries
   ansible.builtin.import_tasks: place_primaries.yml

@@ -1,0 +1,16 @@
+# Runs the keyway-cli command in keyway_cluster_migration, after showing its plan and the delays that clients will notice.
+- name: Plan the slot migration
+  ansible.builtin.command: keyway-cli {{ keyway_cluster_migration }} --dry-run --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  register: keyway_cluster_plan
+  changed_when: false
+  check_mode: false
+
+- name: Show the plan
+  ansible.builtin.debug:
+    var: keyway_cluster_plan.stdout_lines
+
+- name: Run the slot migration
+  ansible.builtin.command: keyway-cli {{ keyway_cluster_migration }} --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
+  environment: "{{ keyway_cli_environment }}"
+  changed_when: true

@@ -1,0 +1,249 @@
+/*
+ * Samples the keys of each slot with short, pipelined commands, so the node is never blocked. A migration with more
+ * keys than the budget is extrapolated, and a large key outside the sample is missed. The result affects only the
+ * display and the choice of slots. The leader measures each key again before it moves.
+ */
+#include "cli/manage/migration_size.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cli/command/command.h"
+#include "cli/connect/key_names.h"
+#include "cli/connect/link.h"
+#include "cli/lib/format.h"
+#include "cli/lib/report.h"
+#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/migration/operation_record.h"
+#include "cluster/redis_reply.h"
+
+enum {
+    SAMPLED_KEYS = 200000,
+    SAMPLED_KEYS_FOR_DELAYS = 2000000,
+    BATCH_KEYS = 1000, /* sampled per round trip */
+    BATCH_SLOTS_MAX = 128,
+    LARGE_BYTES = 8 * 1024 * 1024,
+    NAME_BYTES = 60,
+    TIMEOUT_MS = 1000,
+    KEYS_PER_MS = 50,       /* the speed of a migration of small keys */
+    NOTICED_MS = 1000,      /* for an open slot */
+    QUEUE_MS = 200,         /* above this, a change of its family pauses a queue for less time */
+    BULK_BYTES = 256 << 20, /* half of the default 'proto-max-bulk-len', because sizes are estimates */
+    SHOWN_SLOTS = 10,
+};
+
+struct sample {
+    unsigned slot;
+    redisReply *count, *keys; /* owned; NULL after a connection error */
+    uint64_t *bytes;          /* owned; of each key */
+};
+
+static void add_large_key(struct kw_cli_size *size, const redisReply *key, unsigned slot, uint64_t bytes) {
+    struct kw_cli_large_key *list = size->large_keys;
+    struct kw_str name = {0};
+    size_t at = 0;
+    while (at < KW_CLI_LARGE_KEYS_MAX && list[at].bytes >= bytes) at++;
+    if (at == KW_CLI_LARGE_KEYS_MAX || kw_namespace_is_internal(key->str, key->len)) return;
+    memmove(list + at + 1, list + at, (KW_CLI_LARGE_KEYS_MAX - at - 1) * sizeof(*list));
+    list[at] = (struct kw_cli_large_key){.slot = slot, .bytes = bytes};
+    kw_cli_keys_format(&name, key->str, key->len, NAME_BYTES);
+    (void)snprintf(list[at].name, sizeof(list[at].name), "%s", name.len > 0 ? name.data : "");
+    kw_str_deinit(&name);
+}
+
+/* Follows kw_value_type_of() in module/parts/read.c. A key that was just deleted delays no client. */
+static bool is_divisible(redisContext *link, const redisReply *key, bool *needs_commands) {
+    static const char *const types[] = {"none", "string", "list", "set", "zset", "hash"};
+    redisReply *type = kw_cli_link_command(link, "TYPE %b", key->str, (size_t)key->len);
+    bool divisible = false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) divisible |= kw_redis_text_is(type, types[i]);
+    if (kw_redis_text_is(type, "stream")) {
+        redisReply *info = kw_cli_link_command(link, "XINFO STREAM %b", key->str, (size_t)key->len);
+        divisible = kw_redis_map_int(info, "iids-tracked", 0) == 0;
+        freeReplyObject(info);
+    }
+    *needs_commands = kw_redis_text_is(type, "set") || kw_redis_text_is(type, "stream");
+    freeReplyObject(type);
+    return divisible;
+}
+
+static bool may_delay(const struct kw_cli_size_source *source) {
+    return source->large_key_bytes > 0 && strcmp(source->method, "atomic") != 0;
+}
+
+/* A key that is copied in parts is no reason to keep its slot in place, because scaling out has to distribute them. */
+static void predict_delays(struct kw_cli_size *size, const struct kw_cli_size_source *source, redisContext *link,
+                           const struct sample *sample) {
+    struct kw_cli_slot_size *slot = &size->slots[sample->slot];
+    uint64_t divisible_bytes = 0, open_bytes = 0, learned = 0;
+    for (size_t i = 0; i < kw_redis_len(sample->keys); i++) {
+        uint64_t bytes = sample->bytes[i];
+        const redisReply *key = kw_redis_at(sample->keys, i);
+        bool needs_commands;
+        learned += kw_patterns_has_learned_prefix((struct kw_arg){key->str, key->len});
+        if (bytes <= source->large_key_bytes) continue;
+        if (strcmp(source->method, "whole") != 0 && is_divisible(link, key, &needs_commands)) {
+            divisible_bytes += bytes;
+            open_bytes += needs_commands && strcmp(source->method, "parts") != 0 ? bytes : 0;
+        } else if (bytes > slot->whole_bytes) {
+            slot->whole_bytes = bytes;
+        }
+    }
+    slot->has_parts = divisible_bytes > 0;
+    slot->is_uncertain = link->err != 0 || slot->keys > kw_redis_len(sample->keys);
+    slot->open_ms = slot->keys / KEYS_PER_MS + (slot->bytes - divisible_bytes) / KW_MIGRATION_BYTES_PER_MS;
+    if (slot->whole_bytes || slot->open_ms >= NOTICED_MS) kw_slot_set_add(&size->disruptive, sample->slot);
+    slot->open_ms += open_bytes / KW_MIGRATION_BYTES_PER_MS;
+    slot->has_queue = slot->open_ms >= QUEUE_MS && learned > kw_redis_len(sample->keys) / 2;
+}
+
+/* Reads the sizes of a slot's sample. Its large keys say nothing about the keys that were not sampled. */
+static void read_sizes(struct kw_cli_size *size, redisContext *link, struct sample *sample) {
+    KW_ASSERT(sample->slot < KW_SLOT_COUNT);
+    struct kw_cli_slot_size *slot = &size->slots[sample->slot];
+    uint64_t small_bytes = 0, small = 0;
+    size_t count = kw_redis_len(sample->keys);
+    sample->bytes = kw_calloc(count + 1, sizeof(*sample->bytes));
+    for (size_t i = 0; i < count; i++) {
+        redisReply *reply = kw_cli_link_reply(link);
+        uint64_t bytes = sample->bytes[i] = (uint64_t)kw_redis_int(reply, 0);
+        freeReplyObject(reply);
+        slot->bytes += bytes;
+        if (bytes >= LARGE_BYTES) {
+            add_large_key(size, kw_redis_at(sample->keys, i), sample->slot, bytes);
+        } else {
+            small_bytes += bytes;
+            small++;
+        }
+    }
+    slot->keys = (uint64_t)kw_redis_int(sample->count, 0);
+    if (small > 0 && slot->keys > count) slot->bytes += small_bytes / small * (slot->keys - count);
+}
+
+static void measure_batch(struct kw_cli_size *size, const struct kw_cli_size_source *source, redisContext *link,
+                          struct sample *batch, unsigned count, unsigned keys_per_slot) {
+    KW_ASSERT(count <= BATCH_SLOTS_MAX);
+    for (unsigned i = 0; i < count; i++) {
+        (void)redisAppendCommand(link, "CLUSTER COUNTKEYSINSLOT %u", batch[i].slot);
+        (void)redisAppendCommand(link, "CLUSTER GETKEYSINSLOT %u %u", batch[i].slot, keys_per_slot);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        batch[i].count = kw_cli_link_reply(link);
+        batch[i].keys = kw_cli_link_reply(link);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        KW_REDIS_FOREACH (key, batch[i].keys)
+            (void)redisAppendCommand(link, "MEMORY USAGE %b SAMPLES 32", key->str, (size_t)key->len);
+    }
+    for (unsigned i = 0; i < count; i++) read_sizes(size, link, &batch[i]);
+    for (unsigned i = 0; i < count; i++) {
+        if (may_delay(source)) predict_delays(size, source, link, &batch[i]);
+        kw_free(batch[i].bytes);
+        freeReplyObject(batch[i].count);
+        freeReplyObject(batch[i].keys);
+    }
+}
+
+void kw_cli_size_measure(struct kw_cli_size *size, const struct kw_cli_size_source *source, struct kw_slot_set slots) {
+    char error[128];
+    struct sample batch[BATCH_SLOTS_MAX];
+    struct kw_cli_login login = kw_cli_credentials()->cluster;
+    if (kw_cli.login.user != NULL) login.user = kw_cli.login.user;
+    kw_slot_set_subtract(&slots, &size->measured);
+    if (kw_slot_set_count(&slots) == 0) return;
+    unsigned budget = may_delay(source) ? SAMPLED_KEYS_FOR_DELAYS : SAMPLED_KEYS;
+    unsigned keys_per_slot = source->total_slots > budget / BATCH_KEYS ? budget / source->total_slots : BATCH_KEYS;
+    redisContext *link = kw_cli_link_open_at(&login, source->address, TIMEOUT_MS, error, sizeof(error));
+    long long keys = kw_cli_link_number(link, "DBSIZE", -1), expected = keys / kw_slot_set_count(&slots);
+    if (expected > keys_per_slot) expected = keys_per_slot;
+    for (unsigned slot = 0; (slot = kw_slot_set_next(&slots, slot)) < KW_SLOT_COUNT; slot++) {
+        kw_slot_set_add(&size->measured, slot);
+        size->slots[slot].is_uncertain = keys != 0 && may_delay(source);
+    }
+    for (unsigned slot = kw_slot_set_next(&slots, 0); keys > 0 && slot < KW_SLOT_COUNT && link->err == 0;) {
+        unsigned count = 0;
+        for (; slot < KW_SLOT_COUNT && count < BATCH_SLOTS_MAX && count * expected < BATCH_KEYS;
+             slot = kw_slot_set_next(&slots, slot + 1))
+            batch[count++].slot = slot;
+        measure_batch(size, source, link, batch, count, keys_per_slot);
+    }
+    redisFree(link);
+}
+
+void kw_cli_size_keep(struct kw_cli_size *size, const struct kw_slot_set *slots) {
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (kw_slot_set_has(slots, slot)) continue;
+        size->slots[slot] = (struct kw_cli_slot_size){0};
+        kw_slot_set_remove(&size->measured, slot);
+    }
+    for (size_t i = 0, kept = 0; i < KW_CLI_LARGE_KEYS_MAX; i++) {
+        struct kw_cli_large_key key = size->large_keys[i];
+        size->large_keys[i].bytes = 0;
+        if (kw_slot_set_has(slots, key.slot)) size->large_keys[kept++] = key;
+    }
+}
+
+uint64_t kw_cli_size_bytes(const struct kw_cli_size *size, const struct kw_slot_set *slots) {
+    uint64_t bytes = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
+        bytes += slots == NULL || kw_slot_set_has(slots, slot) ? size->slots[slot].bytes : 0;
+    return bytes;
+}
+
+/* Prints the longest delays, and counts the rest. */
+static void report_delays(const struct kw_cli_size *size) {
+    char amount[KW_CLI_AMOUNT_SIZE], time[KW_CLI_AMOUNT_SIZE];
+    struct kw_slot_set left = {0};
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (size->slots[slot].whole_bytes || size->slots[slot].open_ms >= NOTICED_MS) kw_slot_set_add(&left, slot);
+    }
+    for (unsigned shown = 0; shown < SHOWN_SLOTS && kw_slot_set_count(&left) > 0; shown++) {
+        unsigned worst = kw_slot_set_next(&left, 0);
+        for (unsigned slot = worst; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&left, slot + 1)) {
+            if (size->slots[slot].open_ms > size->slots[worst].open_ms) worst = slot;
+        }
+        kw_slot_set_remove(&left, worst);
+        const struct kw_cli_slot_size *slot = &size->slots[worst];
+        if (slot->whole_bytes)
+            kw_report_progress("Slot %u has a key of %s that cannot be copied in parts. All clients of both shards "
+                               "will wait for about %s.",
+                               worst, kw_cli_amount_bytes(amount, slot->whole_bytes),
+                               kw_cli_amount_time(time, (double)slot->whole_bytes * 1000 / KW_MIGRATION_BYTES_PER_MS));
+        if (slot->whole_bytes >= BULK_BYTES)
+            kw_report_progress("First raise 'proto-max-bulk-len' and 'client-query-buffer-limit' above that size, and "
+                               "'cluster-node-timeout' above that time.");
+        if (slot->open_ms >= slot->whole_bytes / KW_MIGRATION_BYTES_PER_MS + NOTICED_MS)
+            kw_report_progress("Slot %u has %llu key%s (%s). %s scripts and multi-key commands may wait for about %s, "
+                               "and fail after 'request-timeout'.",
+                               worst, (unsigned long long)slot->keys, KW_CLI_PLURAL(slot->keys),
+                               kw_cli_amount_bytes(amount, slot->bytes),
+                               slot->has_queue ? "Its job queues will move first. If they cannot, its" : "Its",
+                               kw_cli_amount_time(time, (double)slot->open_ms * 1000));
+    }
+    unsigned others = kw_slot_set_count(&left);
+    if (others) kw_report_progress("%u more slot%s will cause shorter delays.", others, KW_CLI_PLURAL(others));
+}
+
+void kw_cli_size_report(const struct kw_cli_size *size) {
+    char total[KW_CLI_AMOUNT_SIZE], amount[KW_CLI_AMOUNT_SIZE];
+    uint64_t bytes = kw_cli_size_bytes(size, NULL);
+    unsigned uncertain = 0, in_parts = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        uncertain += size->slots[slot].is_uncertain;
+        in_parts += size->slots[slot].has_parts;
+    }
+    if (size->large_keys[0].bytes > 0)
+        kw_report_progress("These slots hold about %s, including the large key '%s' (%s).",
+                           kw_cli_amount_bytes(total, bytes), size->large_keys[0].name,
+                           kw_cli_amount_bytes(amount, size->large_keys[0].bytes));
+    else if (bytes > 0)
+        kw_report_progress("These slots hold about %s.", kw_cli_amount_bytes(total, bytes));
+    if (in_parts)
+        kw_report_progress(
+            "Large keys are copied in parts. Commands such as SPOP and LREM make their writers wait for the copy.");
+    report_delays(size);
+    if (uncertain)
+        kw_report_progress("Not every key of %u slot%s was measured, so there may be other large keys.", uncertain,
+                           KW_CLI_PLURAL(uncertain));
+}

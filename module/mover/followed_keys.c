@@ -1,0 +1,289 @@
+/*
+ * Logs the events and the write commands of each key, and turns them into steps once per round. A change that cannot be
+ * followed starts the key over. After three attempts, the key waits for its lock.
+ */
+#include "module/mover/followed_keys.h"
+
+#include "module/lib/resp.h"
+#include "module/mover/queued_commands.h"
+#include "module/server/arguments.h"
+#include "module/server/catalog.h"
+#include "module/server/name_map.h"
+
+enum { ATTEMPTS = 3, STABLE_US = 1000 * 1000, ABANDONED_US = 60 * 1000 * 1000 };
+enum { LOG_BYTES_MAX = 64 << 20 }; /* for all keys together; one round has to process it */
+
+typedef struct {
+    kw_arena arena;
+    kw_buffer items; /* an array of kw_event, or of kw_list for commands */
+    size_t bytes;
+    uint64_t epoch; /* of its commands */
+    bool is_incomplete;
+} change_log;
+
+typedef struct followed_key {
+    struct followed_key *next;
+    rm_string *name, *copy;
+    size_t target;
+    long long tag, bytes;
+    uint64_t epoch;       /* the log may lack commands of this one */
+    uint64_t complete_us; /* when this attempt first reached the end, or 0 */
+    int failures;
+    bool was_deleted, has_read_expiry, has_expiry, needs_commands;
+    kw_value value;                 /* without a type until an attempt starts */
+    change_log events, commands[2]; /* by the parity of their epoch */
+} followed_key;
+
+const kw_follower *kw_followed_by;
+
+static rm_key_event_fn *other_listener;
+static followed_key *keys;
+static kw_name_map index_by_name;
+static size_t logged_bytes;
+static uint64_t used_us;
+
+static followed_key *find_key(kw_text name) {
+    return (followed_key *)kw_names_get(&index_by_name, name);
+}
+
+/* ---- Recording */
+
+static void clear_log(change_log *log) {
+    logged_bytes -= log->bytes;
+    kw_arena_clear(&log->arena);
+    *log = (change_log){0};
+}
+
+/* Returns a copy of the text, unless the log is incomplete. */
+static kw_text keep(change_log *log, kw_text text) {
+    log->items.arena = &log->arena;
+    log->is_incomplete |= logged_bytes + text.length > LOG_BYTES_MAX;
+    if (log->is_incomplete) return KW_TEXT("");
+    log->bytes += text.length + KW_ELEMENT_COST;
+    logged_bytes += text.length + KW_ELEMENT_COST;
+    return kw_arena_copy(&log->arena, text);
+}
+
+void kw_followed_note_command(rm_command *command) {
+    if (kw_argument_is(command, 0, "multi")) kw_queued_note_multi();
+    if (kw_followed_by->on_command) kw_followed_by->on_command(command);
+    const kw_command_info *info = keys ? kw_catalog_find_at(command, 0) : NULL;
+    if (!keys || (info && (!info->writes || info->is_own))) return;
+    int argc = rm.CommandFilterArgsCount(command), last_key = kw_catalog_last_written_key(kw_argument(command, 0));
+    for (int at = 1; at < argc && at <= last_key; at++) {
+        followed_key *key = find_key(kw_argument(command, at));
+        if (!key) continue;
+        change_log *log = &key->commands[kw_queued_epoch % 2];
+        log->epoch = kw_queued_epoch;
+        log->is_incomplete |= info && info->is_from_module; /* it can write without an event */
+        if (log->is_incomplete) continue;
+        kw_text *argv = kw_arena_alloc(&log->arena, (size_t)argc * sizeof *argv);
+        for (int i = 0; i < argc; i++) argv[i] = keep(log, kw_argument(command, i));
+        kw_buffer_append(&log->items, &(kw_list){argv, (size_t)argc}, sizeof(kw_list));
+    }
+}
+
+/* The expiry time is read only at the end. */
+static int on_key_event(rm_context *context, int type, const char *name, rm_string *key_name) {
+    if (other_listener) other_listener(context, type, name, key_name);
+    followed_key *key = keys ? find_key(kw_text_of(key_name)) : NULL;
+    if (!key || strcmp(name, "expire") == 0 || strcmp(name, "persist") == 0) return RM_OK;
+    int mode = RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS;
+    rm_key *list = type == RM_ON_LIST ? rm.OpenKey(context, key_name, mode) : NULL;
+    kw_event event = {keep(&key->events, (kw_text){name, strlen(name)}), list ? (long long)rm.ValueLength(list) : 0};
+    if (!key->events.is_incomplete) kw_buffer_append(&key->events.items, &event, sizeof event);
+    key->was_deleted |= strcmp(name, "del") == 0;
+    if (list) rm.CloseKey(list);
+    return RM_OK;
+}
+
+/* ---- The session */
+
+/* The events slow down every write, so a node subscribes to them only for its first copy. */
+bool kw_followed_subscribe(rm_key_event_fn *listener) {
+    static bool is_subscribed;
+    if (listener) other_listener = listener;
+    if (!is_subscribed)
+        is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, RM_ON_CHANGE | RM_ON_NEW, on_key_event) == RM_OK;
+    return is_subscribed;
+}
+
+static void remove_key(followed_key **link) {
+    followed_key *key = *link;
+    *link = key->next;
+    (void)kw_names_set(&index_by_name, kw_text_of(key->name), 0);
+    clear_log(&key->events);
+    clear_log(&key->commands[0]);
+    clear_log(&key->commands[1]);
+    kw_arena_clear(&key->value.arena);
+    rm.FreeString(NULL, key->name);
+    rm.FreeString(NULL, key->copy);
+    rm.Free(key);
+}
+
+void kw_followed_stop(void) {
+    while (keys) remove_key(&keys);
+    kw_transfer_start((kw_list){0});
+    kw_followed_by = NULL;
+}
+
+bool kw_followed_start(const kw_follower *owner, kw_list targets) {
+    kw_followed_stop();
+    if (!kw_followed_subscribe(NULL)) return false;
+    kw_transfer_start(targets);
+    kw_queued_note_multi();
+    kw_followed_by = owner;
+    used_us = rm.MonotonicMicroseconds();
+    return true;
+}
+
+void kw_followed_tick(void) {
+    if (kw_followed_by && rm.MonotonicMicroseconds() - used_us > ABANDONED_US) kw_followed_stop();
+}
+
+void kw_followed_add(kw_text name, kw_text copy, size_t target, long long bytes) {
+    static long long tags;
+    if (find_key(name)) return;
+    followed_key *key = rm.Alloc(sizeof *key);
+    *key =
+        (followed_key){keys, kw_string_new(name), kw_string_new(copy), target, ++tags, bytes, .epoch = kw_queued_epoch};
+    keys = key;
+    (void)kw_names_set(&index_by_name, name, (uintptr_t)key);
+}
+
+bool kw_followed_has_key(kw_text name) {
+    const followed_key *key = find_key(name);
+    return key && !key->was_deleted;
+}
+
+kw_list kw_followed_list(kw_arena *arena) {
+    kw_buffer names = {.arena = arena};
+    for (const followed_key *key = keys; key; key = key->next) {
+        kw_buffer_push(&names, kw_text_of(key->name));
+        kw_buffer_push(&names, kw_text_of(key->copy));
+    }
+    return kw_buffer_list(&names);
+}
+
+/* ---- A round */
+
+static bool is_reported(kw_text ack, long long tag) {
+    uint64_t failed;
+    for (const char *space; (space = memchr(ack.bytes, ' ', ack.length));) {
+        ack = kw_text_from(ack, (size_t)(space + 1 - ack.bytes));
+        if (kw_text_read_number(&ack, INT64_MAX, &failed) && (long long)failed == tag) return true;
+    }
+    return false;
+}
+
+/* Returns false if the copy must start over. A command that may still be queued is used again in the next round. */
+static bool follow(followed_key *key, kw_part *part) {
+    change_log events = key->events; /* reading the key can add more */
+    kw_buffer commands = {.arena = part->arena};
+    key->events = (change_log){0};
+    for (int i = 0; i < 2; i++) {
+        kw_buffer_text(&commands, kw_buffer_contents(&key->commands[i].items));
+        events.is_incomplete |= key->commands[i].is_incomplete;
+    }
+    const kw_changes changes = {(const kw_event *)(void *)events.items.bytes, events.items.length / sizeof(kw_event),
+                                (const kw_list *)(void *)commands.bytes, commands.length / sizeof(kw_list)};
+    bool succeeded = !key->value.type || (!events.is_incomplete && kw_value_follow(part, &key->value, &changes));
+    clear_log(&events);
+    for (int i = 0; i < 2; i++)
+        if (key->commands[i].epoch <= kw_queued_settled) clear_log(&key->commands[i]);
+    return succeeded;
+}
+
+static void discard_copy(followed_key *key, kw_part *part) {
+    kw_arena_clear(&key->value.arena);
+    key->value = (kw_value){.name = kw_text_of(key->name)};
+    key->complete_us = 0;
+    key->has_read_expiry = key->has_expiry = false;
+    part->error.length = part->steps.length = 0;
+    kw_buffer_strings(&part->steps, KW_LIST(KW_TEXT("UNLINK")));
+}
+
+/* A key that is replaced only now and then need not wait for its lock. */
+static void fail_attempt(followed_key *key, kw_part *part, kw_follow_mode mode) {
+    enum { LOGGED_BYTES = 256 << 10 };
+    if (!mode.is_locked && key->complete_us && used_us - key->complete_us > STABLE_US) key->failures = 0;
+    key->failures += mode.is_locked || key->failures < ATTEMPTS;
+    rm.Log(kw_context, key->bytes > LOGGED_BYTES ? "notice" : "verbose", "Cannot follow a change to a large key. %s",
+           key->failures < ATTEMPTS ? "Starting over." : "Its writers will wait while it is copied.");
+    discard_copy(key, part);
+}
+
+static bool must_wait(const followed_key *key, kw_follow_mode mode) {
+    return (key->failures >= ATTEMPTS && !mode.is_locked) || (key->needs_commands && mode.is_foreign);
+}
+
+/* Starts an attempt if it is time. Returns false if the key no longer needs one. */
+static bool prepare(followed_key *key, kw_part *part, kw_follow_mode mode) {
+    if (!key->was_deleted && (part->budget <= 0 || must_wait(key, mode))) return true;
+    const kw_value_type *type = kw_value_type_of(part, kw_text_of(key->name));
+    key->bytes = kw_value_size(part, kw_text_of(key->name), 2 * kw_followed_by->large_bytes); /* as in key_size.lua */
+    key->was_deleted = false;
+    if (!type || key->bytes <= kw_followed_by->large_bytes / 2) return false;
+    key->needs_commands |= type->needs_commands;
+    if (part->budget <= 0 || must_wait(key, mode) || key->epoch > kw_queued_settled) return true;
+    discard_copy(key, part);
+    key->value.type = type;
+    return true;
+}
+
+static void copy_expiry(followed_key *key, kw_part *part, bool is_wanted) {
+    if (is_wanted == key->has_read_expiry) return;
+    kw_list query = KW_LIST(KW_TEXT("PEXPIRETIME"), key->value.name);
+    kw_token at_ms = kw_reply_head(is_wanted ? kw_part_call(part, query) : KW_TEXT(""));
+    if (at_ms.integer > 0 || key->has_expiry)
+        kw_buffer_strings(&part->steps,
+                          is_wanted ? KW_LIST(KW_TEXT("PEXPIREAT"), at_ms.text) : KW_LIST(KW_TEXT("PERSIST")));
+    key->has_read_expiry = is_wanted;
+    key->has_expiry = at_ms.integer > 0;
+}
+
+/* Returns false if the key is dropped. */
+static bool read_key(followed_key *key, kw_part *part, kw_text ack, kw_follow_mode mode) {
+    if (!follow(key, part) || (key->value.type && is_reported(ack, key->tag))) fail_attempt(key, part, mode);
+    if (!key->value.type && !prepare(key, part, mode)) return false;
+    if (!key->value.type) return true;
+    kw_value_read(part, &key->value);
+    copy_expiry(key, part, mode.sets_expiry && key->value.is_complete);
+    if (key->value.is_complete && !key->complete_us) key->complete_us = used_us;
+    key->needs_commands |= key->value.has_expiring_fields;
+    if (part->error.length)
+        fail_attempt(key, part, mode);
+    else if (key->needs_commands && mode.is_foreign)
+        discard_copy(key, part);
+    return true;
+}
+
+static bool is_ready(const followed_key *key, kw_follow_mode mode) {
+    bool may_differ = key->value.is_inexact || key->commands[0].epoch || key->commands[1].epoch;
+    return key->value.type ? key->value.is_complete && !(mode.is_locked && may_differ) : must_wait(key, mode);
+}
+
+kw_follow_status kw_followed_read(kw_part *part, kw_text ack, kw_follow_mode mode) {
+    kw_follow_status status = {.is_ready = true, .change_cost = (long long)logged_bytes / 2};
+    used_us = rm.MonotonicMicroseconds();
+    kw_queued_update(mode.closes_multi);
+    for (followed_key **link = &keys, *key; (key = *link); part->error.length = part->steps.length = 0) {
+        bool stays = read_key(key, part, ack, mode);
+        if (part->steps.length)
+            kw_transfer_add(key->target,
+                            &(kw_transfer_entry){kw_text_of(key->copy), kw_arena_integer(part->arena, key->tag),
+                                                 key->has_expiry ? KW_TEXT("expired") : KW_TEXT(""),
+                                                 kw_buffer_contents(&part->steps)});
+        if (stays) {
+            status.is_ready &= is_ready(key, mode);
+            status.unread_bytes += is_ready(key, mode) ? 0 : key->bytes;
+            status.has_failed |= key->failures >= 2 * ATTEMPTS;
+            status.waiting_bytes += must_wait(key, mode) ? key->bytes : 0;
+            link = &key->next;
+        } else {
+            if (kw_followed_by->on_drop) kw_followed_by->on_drop(kw_text_of(key->name));
+            remove_key(link);
+        }
+    }
+    return status;
+}

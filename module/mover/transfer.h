@@ -1,0 +1,54 @@
+/*
+ * Carries parts (module/parts/parts.h) from one primary to others, over the cluster bus, so that no node waits for
+ * another. A source sends one round at a time. A target applies its part only when the metadata leader names the
+ * round's random ID, and the leader takes the acknowledgment back. All of this is in memory.
+ *
+ * An acknowledgment is the ID of the last round that was applied, and the tags of the entries that failed, each after a
+ * space.
+ */
+#pragma once
+
+#include "module/parts/parts.h"
+#include "module/server/api.h"
+
+/* The steps for one copy. `tag` is empty for a value that is sent whole. */
+typedef struct {
+    kw_text copy, tag;
+    kw_text event; /* what has removed the key, if it does not exist after the steps; or empty */
+    kw_text steps;
+} kw_transfer_entry;
+
+typedef enum {
+    KW_ROUND_NEW,     /* the caller adds entries, and then calls kw_transfer_send() */
+    KW_ROUND_PENDING, /* the targets have yet to apply the current one */
+    KW_ROUND_LOST,    /* a target has forgotten the earlier ones */
+} kw_round;
+
+void kw_transfer_init(rm_context *context);
+/* Returns a new part whose commands run in the current command. Set kw_is_calling while it is in use. */
+kw_part kw_transfer_part(rm_context *context, kw_arena *arena, long long budget);
+
+/* ---- On a source */
+
+/* Drops the current transfer, and starts one to the nodes with these IDs, if any. One may be this node. */
+void kw_transfer_start(kw_list ids);
+/* Begins a round if the current one is acknowledged. Otherwise, sends that again from time to time. */
+kw_round kw_transfer_advance(kw_text ack);
+void kw_transfer_add(size_t target, const kw_transfer_entry *entry);
+/* Sends the round. A target without entries gets nothing, unless it is the only one, and is another node. */
+void kw_transfer_send(void);
+kw_text kw_transfer_id(void); /* of the current round */
+bool kw_transfer_has_entries(size_t target);
+
+/* ---- On a target */
+
+/* Calls kw_part_apply(), or sets the part's error. */
+typedef void kw_apply_fn(rm_context *context, kw_part *part, const kw_transfer_entry *entry);
+
+/* Returns true if the round has arrived, has not been applied, and is the first of its transfer. */
+bool kw_transfer_is_first(kw_text source, kw_text id);
+/* Applies the round if it has arrived and is the next one. Replies with the acknowledgment, or with a whole value's
+ * error. */
+int kw_transfer_apply(rm_context *context, kw_text source, kw_text id, kw_apply_fn *apply);
+/* Makes a source start over, or all of them if `node` is empty. Call it when copies have changed without an event. */
+void kw_transfer_forget(kw_text node);

@@ -1,0 +1,187 @@
+/*
+ * Sets, hashes and sorted sets. A copy has every element that has been read or has changed, with its current value. It
+ * can have others, which a command has removed without naming them. The check of its length reveals those.
+ */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "module/parts/internal.h"
+
+/* Adds the steps that write elements. Each is followed by its value, except in a set. */
+typedef void write_fn(kw_part *part, kw_value *value, kw_list elements);
+
+static bool scan(kw_part *part, kw_value *value, kw_text command, write_fn *write) {
+    char cursor[24];
+    if (value->has_ended) return true;
+    kw_text position = {cursor, (size_t)snprintf(cursor, sizeof cursor, "%" PRIu64, value->cursor.position)};
+    kw_text count = kw_part_number(part, (long long)kw_value_chunk(value));
+    kw_list page = kw_part_elements(part, LIST(command, value->name, position, TEXT("COUNT"), count));
+    kw_list elements = kw_reply_strings(part->arena, kw_list_at(page, 1));
+    (void)kw_text_to_number(kw_reply_string(kw_list_at(page, 0)), UINT64_MAX, &value->cursor.position);
+    kw_part_charge(part, value, elements.count / (value->type == &kw_set_type ? 1 : 2), kw_list_at(page, 1).length);
+    write(part, value, elements);
+    return value->cursor.position == 0;
+}
+
+/* Returns the distinct arguments of the commands, any of which may be an element, and adds them to `named`. */
+static kw_list named_elements(kw_part *part, const kw_changes *changes, kw_table *named) {
+    kw_buffer names = {.arena = part->arena};
+    for (size_t i = 0; i < changes->command_count; i++) {
+        kw_list command = changes->commands[i];
+        for (size_t at = 2, known = named->count; at < command.count; at++, known = named->count) {
+            (void)kw_table_put(named, part->arena, command.items[at], sizeof(kw_text));
+            if (named->count > known) kw_buffer_push(&names, command.items[at]);
+        }
+    }
+    return kw_buffer_list(&names);
+}
+
+static void reread(kw_part *part, kw_value *value, kw_list names, kw_text lookup, kw_text remove, write_fn *write) {
+    if (names.count == 0) return;
+    kw_buffer present = {.arena = part->arena}, missing = {.arena = part->arena};
+    kw_list replies = kw_part_elements(part, kw_part_join(part, LIST(lookup, value->name), names));
+    for (size_t i = 0; i < names.count; i++) {
+        kw_token found = kw_reply_head(kw_list_at(replies, i));
+        kw_buffer_push(found.type == '$' || found.integer > 0 ? &present : &missing, names.items[i]);
+        if (found.type == '$') kw_buffer_push(&present, found.text);
+    }
+    write(part, value, kw_buffer_list(&present));
+    kw_part_add_all(part, remove, kw_buffer_list(&missing));
+}
+
+/* ---- Sets */
+
+static void write_members(kw_part *part, kw_value *value, kw_list members) {
+    (void)value;
+    kw_part_add_all(part, TEXT("SADD"), members);
+}
+
+static bool read_set(kw_part *part, kw_value *value) {
+    return scan(part, value, TEXT("SSCAN"), write_members);
+}
+
+static bool follow_set(kw_part *part, kw_value *value, const kw_changes *changes) {
+    reread(part, value, named_elements(part, changes, &(kw_table){0}), TEXT("SMISMEMBER"), TEXT("SREM"), write_members);
+    return true;
+}
+
+const kw_value_type kw_set_type = {"set", "SCARD", "sadd srem ", true, true, read_set, follow_set, NULL};
+
+/* ---- Hashes */
+
+static void write_fields(kw_part *part, kw_value *value, kw_list pairs) {
+    kw_buffer names = {.arena = part->arena};
+    kw_part_add_all(part, TEXT("HSET"), pairs);
+    kw_list commands = kw_part_elements(part, LIST(TEXT("COMMAND"), TEXT("INFO"), TEXT("HPEXPIRETIME")));
+    if (pairs.count == 0 || kw_reply_head(kw_list_at(commands, 0)).type == '_') return;
+    for (size_t i = 0; i < pairs.count; i += 2) kw_buffer_push(&names, pairs.items[i]);
+    kw_list fields = kw_buffer_list(&names);
+    kw_list query =
+        LIST(TEXT("HPEXPIRETIME"), value->name, TEXT("FIELDS"), kw_part_number(part, (long long)fields.count));
+    kw_list times = kw_part_elements(part, kw_part_join(part, query, fields));
+    for (size_t i = 0; i < fields.count; i++) {
+        long long at_ms = kw_reply_head(kw_list_at(times, i)).integer;
+        if (at_ms == -1) continue;
+        value->has_expiring_fields = true;
+        kw_part_add(part, LIST(TEXT("HPEXPIREAT"), kw_part_number(part, at_ms > 0 ? at_ms : 1), TEXT("FIELDS"),
+                               TEXT("1"), fields.items[i]));
+    }
+}
+
+static bool read_hash(kw_part *part, kw_value *value) {
+    return scan(part, value, TEXT("HSCAN"), write_fields);
+}
+
+static bool follow_hash(kw_part *part, kw_value *value, const kw_changes *changes) {
+    reread(part, value, named_elements(part, changes, &(kw_table){0}), TEXT("HMGET"), TEXT("HDEL"), write_fields);
+    return true;
+}
+
+#define HASH_EVENTS "hset hdel hincrby hincrbyfloat hexpire hexpired hpersist "
+const kw_value_type kw_hash_type = {"hash", "HLEN", HASH_EVENTS, true, false, read_hash, follow_hash, NULL};
+
+/* ---- Sorted sets. They are read from the highest score down, which is the cheapest order in which to insert them. */
+
+static void write_scores(kw_part *part, kw_value *value, kw_list pairs) {
+    (void)value;
+    if (pairs.count < 2) return;
+    kw_buffer_header(&part->steps, '*', (long long)(pairs.count | 1));
+    kw_buffer_bulk(&part->steps, TEXT("ZADD"));
+    for (size_t i = 0; i < pairs.count / 2 * 2; i++) kw_buffer_bulk(&part->steps, pairs.items[i ^ 1]);
+}
+
+static kw_text read_ranks(kw_part *part, const kw_value *value, bool from_top, uint64_t first, uint64_t count) {
+    return kw_part_call(part, LIST(from_top ? TEXT("ZREVRANGE") : TEXT("ZRANGE"), value->name,
+                                   kw_part_number(part, (long long)first),
+                                   kw_part_number(part, (long long)(first + count - 1)), TEXT("WITHSCORES")));
+}
+
+static double score_of(kw_part *part, kw_text text) {
+    return strtod(kw_arena_copy(part->arena, text).bytes, NULL);
+}
+
+static bool read_zset(kw_part *part, kw_value *value) {
+    if (value->has_ended) return true;
+    kw_text reply = read_ranks(part, value, true, value->cursor.position, kw_value_chunk(value));
+    kw_list pairs = kw_reply_strings(part->arena, reply);
+    kw_part_charge(part, value, pairs.count / 2, reply.length);
+    if (pairs.count < 2) return true;
+    write_scores(part, value, pairs);
+    value->last_member.arena = &value->arena;
+    value->last_member.length = 0;
+    kw_buffer_text(&value->last_member, pairs.items[pairs.count - 2]);
+    value->last_score = score_of(part, pairs.items[pairs.count - 1]);
+    value->cursor.position += pairs.count / 2;
+    return value->cursor.position >= (uint64_t)value->length;
+}
+
+/* Finds the rank that now follows the last member that was read. That member may have moved, or may be gone. */
+static void find_position(kw_part *part, kw_value *value) {
+    kw_text last = kw_buffer_contents(&value->last_member);
+    long long length = kw_part_integer(part, LIST(TEXT("ZCARD"), value->name)), low = 0;
+    for (long long high = length; low < high;) {
+        long long middle = (low + high) / 2;
+        kw_list pair = kw_reply_strings(part->arena, read_ranks(part, value, true, (uint64_t)middle, 1));
+        kw_text member = kw_list_at(pair, 0);
+        double score = score_of(part, kw_list_at(pair, 1));
+        int order = (score > value->last_score) - (score < value->last_score);
+        if (!order) order = memcmp(member.bytes, last.bytes, member.length < last.length ? member.length : last.length);
+        if (order < 0 || (order == 0 && member.length < last.length))
+            high = middle;
+        else
+            low = middle + 1;
+    }
+    value->free_elements = (length - low) - (value->length - (long long)value->cursor.position);
+    value->cursor.position = (uint64_t)low;
+}
+
+/* Whatever was removed from an end came before the first member there that has not changed. */
+static void trim_end(kw_part *part, const kw_value *value, const kw_table *named, bool is_top) {
+    for (uint64_t count = 1;; count *= 2) {
+        kw_list pairs = kw_reply_strings(part->arena, read_ranks(part, value, is_top, count - 1, count));
+        if (pairs.count == 0) break;
+        for (size_t i = 0; i + 1 < pairs.count; i += 2) {
+            if (kw_table_get(named, pairs.items[i])) continue;
+            kw_part_add(part,
+                        LIST(is_top ? TEXT("trim-above") : TEXT("trim-below"), pairs.items[i + 1], pairs.items[i]));
+            return;
+        }
+    }
+    kw_part_add(part, LIST(TEXT("UNLINK")));
+}
+
+static bool follow_zset(kw_part *part, kw_value *value, const kw_changes *changes) {
+    kw_table named = {0};
+    kw_list names = named_elements(part, changes, &named);
+    if (kw_changes_have(changes, "zpop") || kw_changes_have(changes, "zremrange")) {
+        trim_end(part, value, &named, false);
+        trim_end(part, value, &named, true);
+    }
+    reread(part, value, names, TEXT("ZMSCORE"), TEXT("ZREM"), write_scores);
+    if (!value->has_ended) find_position(part, value);
+    return true;
+}
+
+#define ZSET_EVENTS "zadd zincr zrem zpopmin zpopmax zremrangebyrank zremrangebyscore zremrangebylex "
+const kw_value_type kw_zset_type = {"zset", "ZCARD", ZSET_EVENTS, false, false, read_zset, follow_zset, NULL};
