@@ -28,10 +28,10 @@ def cluster(primaries=3, replicas=1, node_timeout=None, config=None, **options):
 class PlainServer(harness.Server):
     """A standalone server to compare with. Like a shard, it has an append-only file and a replica."""
 
-    def __init__(self, config=None, replicas=1, machines=()):
+    def __init__(self, config=None, replicas=1, machines=(), program=None):
         primary, *others = [*machines, *[harness.LOCAL] * (1 + replicas)][: 1 + replicas]
-        super().__init__(config={**PLAIN_CONFIG, **(config or {})}, machine=primary)
-        self.replicas = [harness.Server(config=PLAIN_CONFIG, machine=machine) for machine in others]
+        super().__init__(program, config={**PLAIN_CONFIG, **(config or {})}, machine=primary)
+        self.replicas = [harness.Server(program, config=PLAIN_CONFIG, machine=machine) for machine in others]
 
     def start(self):
         super().start()

@@ -3,13 +3,16 @@
   keys         Add a fourth shard to a cluster with a million small keys
   mixed        The same with 5 GB of 50 KB strings, hashes, lists, sets, sorted sets and streams
   cpu          The same as `keys` on the default server and without load, for the sources' CPU time per key
-  database     Migrate a numbered database with a million keys, without --large
-  leaderboard  Migrate a sorted set with 5 million members, without --large
+  database     Migrate a numbered database with a million keys
+  leaderboard  Migrate a sorted set with 5 million members
   slot         Migrate one idle slot with 100 keys on the default server
   scale-in     Empty a shard that has such a sorted set, a stream and a queue, all busy, without atomic migration
   empty-slots  Migrate 2,048 empty slots without atomic migration
+  large-commands
+               Run RENAME and ZUNIONSTORE on a million members across shards, next to a plain server
+  learning     Learn a busy BullMQ queue that has a million finished jobs
 
-The last two run only if --only lists them. Their baseline is commit 765f4c56.
+The last four run only if --only lists them. Their baseline is commit 765f4c56.
 
 Every migration starts from a new cluster with the same data, and the methods take turns. The load always goes through
 a Keyway proxy, so only the migration method differs. Afterward, every node must have the expected number of keys, and
@@ -35,6 +38,7 @@ import measure
 import meta_harness
 import reshard_data as data
 import reshard_key_by_key
+import reshard_large_values
 
 JSON = os.path.join(harness.REPO, "build", "bench-reshard.json")
 BASELINE = "997cb7a"
@@ -61,8 +65,8 @@ def parse(args):
     parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
     options = parser.parse_args(args)
     options.only = options.only.split(",")
-    if not set(options.only) <= set(ROWS + reshard_key_by_key.ROWS):
-        parser.error("--only takes %s" % ", ".join(ROWS + reshard_key_by_key.ROWS))
+    if not set(options.only) <= set(ROWS + reshard_key_by_key.ROWS + reshard_large_values.ROWS):
+        parser.error("--only takes %s" % ", ".join(ROWS + reshard_key_by_key.ROWS + reshard_large_values.ROWS))
     return options
 
 
@@ -431,6 +435,8 @@ def main(args):
     for name in options.only:
         if name in reshard_key_by_key.ROWS:
             reshard_key_by_key.run(name, chosen_server(options), options)
+        elif name in reshard_large_values.ROWS:
+            reshard_large_values.run(name, chosen_server(options), options)
         elif name == "slot":
             stored["one_slot_ms"] = one_slot_ms()
         else:

@@ -1,6 +1,7 @@
 """The rows `scale-in` and `empty-slots` of `./dev bench reshard`, which never use the servers' atomic migration."""
 
 import contextlib
+import functools
 import json
 import os
 import statistics
@@ -62,10 +63,10 @@ class System(contextlib.ExitStack):
         return time.monotonic() - began, has_moved
 
 
-def probe(system, stop, commands):
+def probe(server, stop, commands):
     """Repeats a pipeline. Returns the longest time without a success in milliseconds, and the number of errors."""
     longest_s, errors, last = 0, 0, time.monotonic()
-    with system.proxy.client(timeout=TIMEOUT_S) as c:
+    with server.client(timeout=TIMEOUT_S) as c:
         while not stop.wait(0.005):
             failed = sum(isinstance(reply, harness.ReplyError) for reply in c.pipeline(commands))
             longest_s, errors = max(longest_s, time.monotonic() - last), errors + failed
@@ -95,24 +96,28 @@ def watch_memory(node, stop):
     return most - int(first["used_memory"])
 
 
+def wait_for_rewrites(nodes):
+    harness.wait_until(lambda: all(node.info("persistence")["aof_rewrite_in_progress"] == "0" for node in nodes), 300, "the rewrites")
+
+
 def fill(system, members):
     data.Leaderboard(members).fill(system.source)
     script = "for i = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'n', i) redis.call('LPUSH', KEYS[2], 'job ' .. i) end"
     system.source("EVAL", script, 2, STREAM, QUEUE, members // 25)
     system.source("XGROUP", "CREATE", STREAM, "group", "$")
-    harness.wait_until(lambda: all(node.info("persistence")["aof_rewrite_in_progress"] == "0" for node in system.cluster.nodes), 300, "the rewrites")
+    wait_for_rewrites(system.cluster.nodes)
 
 
-def scale_in(system, options):
-    """Moves all slots but one, because redis-cli fails when its source becomes a replica."""
+def scale_in(system, options, idle_s=0):
+    """Moves all slots but one, because redis-cli fails when its source becomes a replica. With `idle_s`, only runs the load."""
     members, stop = int(5000000 * options.scale), threading.Event()
     fill(system, members)
     system.start_proxy()
     key_bytes, memory = system.source("MEMORY", "USAGE", BOARD), harness.Worker(watch_memory, system.source, stop)
     events = [("XADD", STREAM, "MAXLEN", "~", members // 25, "*", "n", 0), ("XREADGROUP", "GROUP", "group", "reader", "STREAMS", STREAM, ">")]
     pipelines = [[("ZINCRBY", BOARD, 1, "probe")], [("INCR", system.cluster.key(shard)) for shard in range(2)], [*events, ("LPUSH", QUEUE, "job"), ("RPOP", QUEUE)]]
-    workers = [harness.Worker(probe, system, stop, commands) for commands in pipelines] + [harness.Worker(write_scores, system, stop, members)]
-    seconds, has_moved = system.migrate(harness.SLOTS // 2 - 1)
+    workers = [harness.Worker(probe, system.proxy, stop, commands) for commands in pipelines] + [harness.Worker(write_scores, system, stop, members)]
+    seconds, has_moved = (idle_s, not stop.wait(idle_s)) if idle_s else system.migrate(harness.SLOTS // 2 - 1)
     stop.set()
     waits, errors = zip(*(worker.finish(TIMEOUT_S) for worker in workers))
     return {
@@ -121,7 +126,7 @@ def scale_in(system, options):
         "On other keys, ms": waits[1],
         "Extra source memory, % of the board": 100 * memory.finish(TIMEOUT_S) / key_bytes,
         "Errors": sum(errors),
-        "Incomplete": not has_moved or system.target("ZCARD", BOARD) != members + 1,
+        "Incomplete": not has_moved or (system.source if idle_s else system.target)("ZCARD", BOARD) != members + 1,
     }
 
 
@@ -132,16 +137,31 @@ def empty_slots(system, _):
     return {"Slots per second": EMPTY_SLOTS / seconds, "Incomplete": not has_moved}
 
 
-def run(name, server, options):
-    """Prints the medians of each method, except that errors and incomplete runs are totals."""
-    builds = {"Keyway": harness.bin_path(""), "redis-cli": None}
+def on_system(bin_dir, server, row, *args):
+    with System(bin_dir, server) as system:
+        return row(system, *args)
+
+
+def keyway_methods(server, row, options, *args):
+    builds = {"Keyway": harness.bin_path("")}
     if options.baseline:
         builds["Commit " + BASELINE] = baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"])
-    samples = {method: [] for method in builds}
+    return {method: functools.partial(on_system, bin_dir, server, row, options, *args) for method, bin_dir in builds.items()}
+
+
+def run(name, server, options):
+    row, samples = scale_in if name == "scale-in" else empty_slots, {}
+    methods = {**keyway_methods(server, row, options), "redis-cli": lambda: on_system(None, server, row, options)}
+    if row is scale_in:  # The longest wait grows with the time observed, so the control lasts as long as the migration.
+        methods["No migration"] = lambda: on_system(harness.bin_path(""), server, row, options, samples["Keyway"][-1]["Seconds"])
+    compare(name, server, options, methods, samples)
+
+
+def compare(name, server, options, methods, samples):
+    """Fills `samples`, and prints the medians of each method, except that errors and incomplete runs are totals."""
     for nth in range(options.runs):
-        for method in list(builds)[:: -1 if nth % 2 else 1]:
-            with System(builds[method], server) as system:
-                samples[method].append((scale_in if name == "scale-in" else empty_slots)(system, options))
+        for method in list(methods)[:: -1 if nth % 2 else 1]:
+            samples.setdefault(method, []).append(methods[method]())
             print("%s, %s: %s" % (name, method, "; ".join("%s: %.0f" % pair for pair in samples[method][-1].items())), flush=True)
     columns = list(samples["Keyway"][0])
     print("\n`%s` on server %s:\n\n| Method | %s |\n|---%s|" % (name, measure.version_of(server), " | ".join(columns), "|---" * len(columns)))
