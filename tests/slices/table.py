@@ -99,6 +99,7 @@ add_steps("playbook-faults", "Playbooks that fail or are killed", FAULTS,
           "converges_upgrade")  # fmt: skip
 add("three-hosts", "The Ansible collection and a manual setup on hosts", [*ANSIBLE, "docs/deploy/systemd.md"],
     "./dev test packaged tests/hosts/test_three_hosts.py", "./dev test packaged tests/hosts/test_manual_setup.py -m slow")  # fmt: skip
+add("scaling", "Scaling out and in with large, busy keys", ANSIBLE, "./dev test packaged tests/hosts/test_scaling.py")
 add("image", "The container image", CONTAINERS, "./dev test packaged tests/containers/test_image.py")
 add("kubernetes", "The Helm chart on Kubernetes", CONTAINERS, "./dev test packaged tests/containers/test_kubernetes.py", parts=4)
 add("install", "cmake --install and ./dev release", [*BUILD, *CONTAINERS, "tests/tools/release.sh"],
