@@ -161,6 +161,13 @@ static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
     return true;
 }
 
+/* On a busy host, a round takes long whatever its size, so the pacer's smallest batch would only add rounds. */
+static long long part_bytes(const struct kw_migration *mig) {
+    long long keys = kw_migration_max_bytes(mig) / 4 / KW_MIGRATION_KEY_BYTES;
+    if (keys < kw_pace_keys(&mig->pace)) keys = kw_pace_keys(&mig->pace);
+    return (keys < KW_PACE_KEYS_MAX ? keys : KW_PACE_KEYS_MAX) * KW_MIGRATION_KEY_BYTES;
+}
+
 void kw_parts_send(struct kw_migration *mig) {
     struct kw_migration_parts *parts = &mig->parts;
     KW_ASSERT(parts->slot >= 0);
@@ -181,6 +188,6 @@ void kw_parts_send(struct kw_migration *mig) {
     kw_node_command_arg(&call, parts->ack.data, parts->ack.len);
     kw_node_command_number(&call, kw_migration_max_bytes(mig));
     kw_node_command_number(&call, kw_migration_max_measured(mig) + 2LL * KW_PACE_KEYS_MAX); /* all that LOCK has seen */
-    kw_node_command_number(&call, (long long)kw_pace_keys(&mig->pace) * KW_MIGRATION_KEY_BYTES);
+    kw_node_command_number(&call, part_bytes(mig));
     kw_migration_send_call(mig, &mig->from, &call, on_sent);
 }
