@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/error.h"
+#include "cluster/catalog/lock_arguments.h"
 #include "cluster/keyspace/key_name_positions.h"
 #include "cluster/keyspace/numbered_databases.h"
 
@@ -101,8 +102,8 @@ static void check_locks(struct check *check) {
     switch (check->cmd->serving->handler) {
     case KW_HANDLER_fenced: require_key(check, 1, KW_ACCESS_WRITE); break;
     case KW_HANDLER_lock:
-        if (is_option(check, 1, "list")) break;
-        for (size_t at = 2; at < check->argc && (at == 2 || !kw_arg_is(&check->argv[at], "owner")); at++) {
+        if (check->argc < 2 || is_option(check, 1, "list")) break;
+        for (size_t at = 2, end = at + kw_lock_count_names(check->argv + at, check->argc - at); at < end; at++) {
             require_key(check, at,
                         is_option(check, 1, "check") || is_option(check, 1, "info") ? KW_ACCESS_READ : KW_ACCESS_WRITE);
         }

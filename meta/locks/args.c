@@ -1,6 +1,7 @@
 /* Parses and validates the arguments of LOCK and SESSION commands. No I/O. */
 #include <string.h>
 
+#include "cluster/catalog/lock_arguments.h"
 #include "meta/locks/commands.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
@@ -33,6 +34,7 @@ static const struct option {
     {"shared", SHARED, 0, 0, 0},
     {"all", ALL, 0, 0, 0},
     {"px", PX, AT(ttl_ms), 1, 366 * DAY_MS},
+    {"ex", PX, AT(ttl_ms), 1, 366 * DAY_MS / 1000},
     {"wait", WAIT, AT(wait_ms), 0, DAY_MS},
     {"limit", LIMIT, AT(limit), 1, 1000000},
     {"session", SESSION, AT(session), 1, UINT64_C(1) << 53},
@@ -76,16 +78,6 @@ static bool add_name(struct kw_str *out, struct kw_lock_request *request, const 
     return true;
 }
 
-/* Parses the names up to OWNER. The first argument is always a name. Returns their count, or 0 after an error. */
-static size_t parse_names(struct kw_str *out, struct kw_lock_request *request, const struct kw_arg *args,
-                          size_t count) {
-    size_t at = 0;
-    while (at < count && (at == 0 || !kw_arg_is(&args[at], "owner"))) {
-        if (!add_name(out, request, &args[at++])) return 0;
-    }
-    return at;
-}
-
 /* ---- options ---- */
 
 static bool parse_number(struct kw_str *out, struct kw_lock_request *request, const struct option *row,
@@ -95,6 +87,7 @@ static bool parse_number(struct kw_str *out, struct kw_lock_request *request, co
         return KW_API_REJECT(out, "ERR %s must be between %llu and %llu", row->name, (unsigned long long)row->min,
                              (unsigned long long)row->max);
     }
+    if (strcmp(row->name, "ex") == 0) value *= 1000;
     memcpy((char *)request + row->member, &value, sizeof(value));
     return true;
 }
@@ -142,10 +135,11 @@ static bool parse_options(struct kw_str *out, const struct command *command, con
 
 /* Checks for required and conflicting options. */
 static bool check_options(struct kw_str *out, enum kw_lock_op op, struct kw_lock_request *request, unsigned given) {
-    if (commands[op].needed & ~given) return KW_API_REJECT(out, "ERR syntax error");
+    unsigned missing = commands[op].needed & ~given;
+    if (missing) return KW_API_REJECT(out, "ERR syntax error: %s is required", missing & OWNER ? "OWNER" : "PX or EX");
     if (op != KW_LOCK_ACQUIRE) return true;
     if (!(given & (PX | SESSION)))
-        return KW_API_REJECT(out, "ERR LOCK ACQUIRE requires PX <milliseconds> or SESSION <id>");
+        return KW_API_REJECT(out, "ERR LOCK ACQUIRE requires PX <milliseconds>, EX <seconds> or SESSION <id>");
     if ((given & SHARED) && (given & LIMIT)) return KW_API_REJECT(out, "ERR SHARED and LIMIT cannot be used together");
     if (given & LIMIT) request->kind = KW_LOCK_COUNTING;
     return true;
@@ -160,8 +154,9 @@ bool kw_api_lock_parse(struct kw_str *out, enum kw_lock_op op, const struct kw_a
     *parsed = (struct kw_api_lock_args){.request = {.op = op}};
     if (op == KW_LOCK_ACQUIRE) parsed->request.queue_max = QUEUE_MAX;
     if (command->names) {
-        used = parse_names(out, &parsed->request, args, count);
-        if (used == 0) return false;
+        for (size_t names = kw_lock_count_names(args, count); used < names; used++) {
+            if (!add_name(out, &parsed->request, &args[used])) return false;
+        }
     } else if (op != KW_SESSION_OPEN) {
         if (!parse_number(out, &parsed->request, &options[KW_ARRAY_LEN(options) - 1], &args[used++])) return false;
     }

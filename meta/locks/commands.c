@@ -297,16 +297,16 @@ static void handle_lock_command(struct kw_api_call *call) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"lock", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"lock|acquire", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_ACQUIRE, "<name> [<name> ...] OWNER <owner> PX <ms> [WAIT <ms>] [SHARED | LIMIT <n>] [SESSION <id>] [REQ <id>] [KEEPALIVE CONNECTION]", "Acquire one or more locks atomically. Return the fencing token, or nil if another owner holds a lock. KEEPALIVE requires a proxy."},
+    {"lock|acquire", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_ACQUIRE, "<name> [<name> ...] OWNER <owner> (PX <ms> | EX <seconds>) [WAIT <ms>] [SHARED | LIMIT <n>] [SESSION <id>] [REQ <id>] [KEEPALIVE CONNECTION]", "Acquire one or more locks atomically. Return the fencing token, or nil if another owner holds a lock. KEEPALIVE requires a proxy."},
     {"lock|cancel", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_CANCEL, "<name> [<name> ...] OWNER <owner>", "Cancel an owner's pending request for a lock."},
     {"lock|check", 5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_CHECK, "<name> OWNER <owner>", "Return the owner's fencing token, or nil if the owner does not hold the lock."},
     {"lock|force", -3, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_FORCE, "<name> [<name> ...]", "Release a lock regardless of its owners. Return the number of holders removed."},
     {"lock|release", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_RELEASE, "<name> [<name> ...] OWNER <owner> [ALL] [REQ <id>]", "Release a lock. Return 1, or 0 if the owner did not hold it."},
-    {"lock|renew", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_RENEW, "<name> [<name> ...] OWNER <owner> PX <ms>", "Reset a lock's lease to the given duration. Return 1, or 0 if the owner no longer holds the lock."},
+    {"lock|renew", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_RENEW, "<name> [<name> ...] OWNER <owner> (PX <ms> | EX <seconds>)", "Reset a lock's lease to the given duration. Return 1, or 0 if the owner no longer holds the lock."},
     {"session", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"session|close", 3, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_SESSION_CLOSE, "<id>", "Close a session and release its locks. Return 1, or 0 if the session does not exist."},
-    {"session|keep", -3, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_SESSION_KEEP, "<id> [PX <ms>]", "Renew a session and all its locks. Return 1, or 0 if the session has expired."},
-    {"session|open", -4, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_SESSION_OPEN, "PX <ms> [REQ <id>]", "Open a session, which shares one lease among many locks. Return its ID."},
+    {"session|keep", -3, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_SESSION_KEEP, "<id> [PX <ms> | EX <seconds>]", "Renew a session and all its locks. Return 1, or 0 if the session has expired."},
+    {"session|open", -4, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_SESSION_OPEN, "(PX <ms> | EX <seconds>) [REQ <id>]", "Open a session, which shares one lease among many locks. Return its ID."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_lock_feature = {commands, KW_ARRAY_LEN(commands), sizeof(struct lock_state), {0}};

@@ -17,6 +17,7 @@
 #include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"
 #include "cluster/acl/check.h"
+#include "cluster/catalog/lock_arguments.h"
 #include "proxy/core/leader_client.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -69,9 +70,8 @@ static void lock_free(struct kw_lock_call *lock) {
 
 /* Returns the index of an ACQUIRE option's value, or 0. Skips lock names and owners, which may look like options. */
 static size_t find_option(const struct kw_arg *argv, size_t argc, const char *option) {
-    size_t at = 3;
-    while (at < argc && !kw_arg_is(&argv[at], "owner")) at++;
-    for (at += 2; at + 1 < argc; at += kw_arg_is(&argv[at], "shared") ? 1 : 2) {
+    size_t at = 2 + kw_lock_count_names(argv + 2, argc - 2);
+    for (; at + 1 < argc; at += kw_arg_is(&argv[at], "shared") ? 1 : 2) {
         if (kw_arg_is(&argv[at], option)) return at + 1;
     }
     return 0;
@@ -177,7 +177,9 @@ bool kw_lock_unblock(struct kw_session *session, bool error) {
 static void remember_wait(struct kw_lock_call *lock, const struct kw_command_call *call) {
     size_t wait_at = find_option(call->argv, call->argc, "wait");
     uint64_t wait_ms;
-    if (!wait_at || !kw_arg_uint(call->argv[wait_at], UINT32_MAX, &wait_ms)) return;
+    if (!wait_at || !find_option(call->argv, call->argc, "owner") ||
+        !kw_arg_uint(call->argv[wait_at], UINT32_MAX, &wait_ms))
+        return;
     kw_args_add(&lock->wait.command, call->argv, call->argc);
     lock->wait.until_ms = kw_worker_now_us(lock->session->worker) / 1000 + wait_ms;
 }
@@ -193,11 +195,11 @@ static void cancel_wait(struct kw_lock_call *lock) {
     struct kw_worker *worker = lock->session->worker;
     const struct kw_arg *argv = lock->wait.command.argv;
     struct kw_args cancel = {0};
-    size_t owner_at = 3;
-    while (!kw_arg_is(&argv[owner_at], "owner")) owner_at++; /* find_option() has found it */
+    size_t argc = lock->wait.command.argc;
     kw_args_add_text(&cancel, "LOCK");
     kw_args_add_text(&cancel, "CANCEL");
-    kw_args_add(&cancel, argv + 2, owner_at); /* the names, OWNER and its value */
+    kw_args_add(&cancel, argv + 2, kw_lock_count_names(argv + 2, argc - 2));
+    kw_args_add(&cancel, argv + find_option(argv, argc, "owner") - 1, 2);
     lock->wait.cancel =
         kw_leader_query(worker->leader, cancel.argv, cancel.argc, timeout_ms(worker), on_wait_canceled, lock);
     lock->wait.canceled = true;
@@ -339,22 +341,23 @@ static bool on_keepalive_reply(void *ctx, const char *reply, size_t len) {
     return true;
 }
 
-/* Copies the arguments of a KEEPALIVE command, and returns its PX. Returns 0 and writes an error if they are invalid.
- */
+/* Copies the arguments of a KEEPALIVE command, and returns its lease in milliseconds, or 0 after an error. */
 static long long copy_keepalive_args(const struct kw_command_call *call, size_t keepalive_at, struct kw_args *args) {
-    size_t px = find_option(call->argv, call->argc, "px");
-    long long ttl_ms = 0;
-    if (!kw_arg_is(&call->argv[keepalive_at], "connection") || !px || !kw_arg_int(&call->argv[px], &ttl_ms) ||
-        ttl_ms <= 0 || find_option(call->argv, call->argc, "session")) {
-        kw_str_resp_error(call->out,
-                          "ERR syntax error: KEEPALIVE CONNECTION requires PX and cannot be combined with SESSION");
+    size_t px = find_option(call->argv, call->argc, "px"), ex = find_option(call->argv, call->argc, "ex");
+    size_t ttl_at = px ? px : ex;
+    uint64_t ttl = 0;
+    if (!kw_arg_is(&call->argv[keepalive_at], "connection") || !px == !ex ||
+        !kw_arg_uint(call->argv[ttl_at], INT64_MAX / 1000, &ttl) || ttl == 0 ||
+        find_option(call->argv, call->argc, "session")) {
+        kw_str_resp_error(
+            call->out, "ERR syntax error: KEEPALIVE CONNECTION requires PX or EX, and cannot be combined with SESSION");
         return 0;
     }
     for (size_t i = 0; i < call->argc; i++) {
-        bool skip = i == keepalive_at || i + 1 == keepalive_at || i == px || i + 1 == px;
+        bool skip = i == keepalive_at || i + 1 == keepalive_at || i == ttl_at || i + 1 == ttl_at;
         if (!skip) kw_args_add(args, &call->argv[i], 1);
     }
-    return ttl_ms;
+    return (long long)(px ? ttl : ttl * 1000);
 }
 
 /* ---- commands ---- */

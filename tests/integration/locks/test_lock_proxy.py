@@ -2,6 +2,7 @@
 clients, including during leader changes.
 """
 
+import itertools
 import os
 import select
 import signal
@@ -221,8 +222,22 @@ class Keepalive(LockProxyTest):
         self.assertIsInstance(self.c("LOCK", "ACQUIRE", "k1", "OWNER", "bob", "PX", LONG, "WAIT", LONG), int)
         self.assertGreater(time.monotonic() - started, 5.2)
 
+    @pytest.mark.core
+    def test_options_in_any_order(self):
+        """An option is not a lock name, for the service or for the user's permissions."""
+        self.c.ok("ACL", "SETUSER", "orderly", "on", ">pw", "+@all", "~any:*")
+        c = self.client()
+        c.ok("AUTH", "orderly", "pw")
+        for options in itertools.permutations(("OWNER wait", "EX 600", "WAIT 100", "KEEPALIVE CONNECTION")):
+            self.assertIsInstance(c("LOCK", "ACQUIRE", "any:1", "any:2", *" ".join(options).split()), int, options)
+            self.assertEqual(c("LOCK", "RELEASE", "any:1", "any:2", "ALL", "OWNER", "wait"), 2)
+        self.assertError(c("LOCK", "ACQUIRE", "any:1", "other", "PX", 5, "OWNER", "a"), "NOPERM")
+        c.ok("LOCK", "ACQUIRE", "any:1", "EX", 600, "OWNER", "a")
+        (holder,) = pairs(c("LOCK", "INFO", "any:1"))["held_by"]
+        self.assertEqual(holder["ttl_ms"], 600000)
+
     def test_syntax(self):
-        for args in ("KEEPALIVE CONNECTION", "PX 9 KEEPALIVE ALWAYS", "PX 9 SESSION 1 KEEPALIVE CONNECTION"):
+        for args in ("KEEPALIVE CONNECTION", "PX 9 EX 9 KEEPALIVE CONNECTION", "PX 9 KEEPALIVE ALWAYS", "PX 9 SESSION 1 KEEPALIVE CONNECTION"):
             self.assertError(self.c("LOCK", "ACQUIRE", "k", "OWNER", "a", *args.split()), "ERR syntax error")
 
 

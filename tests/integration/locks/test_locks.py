@@ -200,8 +200,8 @@ class Locks(LockTest):
         self.assertEqual(info["held_by"], [{"owner": "ann", "token": token, "ttl_ms": LONG, "times": 1, "session": 0}])
         self.assertIn([b"shown", b"exclusive", 1, 0, b"ann"], self.c("LOCK", "LIST")[1])
         self.assertIn(b"LOCK <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", self.c("LOCK", "HELP"))
-        self.assertIn(b"OPEN PX <ms> [REQ <id>]", self.c("SESSION", "HELP"))
-        self.assertNotIn(b"OPEN PX <ms> [REQ <id>]", self.c("KEYWAY", "HELP"))
+        self.assertIn(b"OPEN (PX <ms> | EX <seconds>) [REQ <id>]", self.c("SESSION", "HELP"))
+        self.assertNotIn(b"OPEN (PX <ms> | EX <seconds>) [REQ <id>]", self.c("KEYWAY", "HELP"))
 
     def test_rejects_invalid_requests(self):
         for args, error in (
@@ -210,6 +210,8 @@ class Locks(LockTest):
             ("ACQUIRE l OWNER a PX 0", "ERR px must be between 1"),
             ("ACQUIRE l OWNER a PX 5 SHARED LIMIT 2", "ERR SHARED and LIMIT cannot be used together"),
             ("ACQUIRE l l OWNER a PX 5", "ERR duplicate lock name"),
+            ("ACQUIRE l PX 5 SHARED", "ERR syntax error: OWNER is required"),
+            ("ACQUIRE l OWNER a PX 5 EX 5", "ERR syntax error"),
             ("ACQUIRE l PX 5 WAIT", "ERR syntax error"),
             ("ACQUIRE %s OWNER a PX 5" % ("l" * 513), "ERR a lock name must be 1 to 512 bytes long"),
             ("RELEASE l OWNER %s" % ("a" * 129), "ERR the owner must be 1 to 128 bytes"),
