@@ -172,7 +172,8 @@ static void fail_attempts(struct kw_cli_meta_link *link, const struct kw_meta_cl
 
 /* Describes an error reply. */
 static void fail_reply(struct kw_cli_meta_link *link, const char *text) {
-    bool needs_login = strncmp(text, "NOAUTH", 6) == 0;
+    /* Before a login, a server does not even parse a long command. */
+    bool needs_login = strncmp(text, "NOAUTH", 6) == 0 || strstr(text, "Protocol error: unauthenticated") != NULL;
     link->absent = link->relayed && strncmp(text, "ERR No metadata service is configured", 37) == 0;
     if (link->absent)
         FAIL(link, KW_EINVALID, "it needs the metadata service, but proxy %s has no 'meta-nodes'.", link->node);

@@ -185,6 +185,12 @@ class LockRun(AttachedTest):
         os.write(master, b"7\n")
         self.assertEqual(job.wait(60 * harness.TIME_SCALE), 7)
 
+    def test_missing_credentials_are_named(self):
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET, "requirepass": "pw"})
+        self.addCleanup(proxy.stop)
+        for option, address, advice in (("--meta", self.meta.addresses()[0], "requires a secret"), ("--proxy", "127.0.0.1:%d" % proxy.port, "requires a login")):
+            self.assertExit(self.cli("lock", "run", "a", option, address, "--", "true", meta=False, secret=None), FAILED, advice)
+
     def test_errors(self):
         for args in (["a"], ["a", "true"], ["a", "--"], ["--", "a", "true"], ["a", "b", "--", "true"], ["", "--", "true"]):
             self.assertExit(self.cli("lock", "run", *args, meta=False), USAGE, "NAME -- COMMAND")
