@@ -55,6 +55,7 @@ enum kw_event_type {
     KW_EVENT_META_UPGRADED,        /* numbers: the format level */
     KW_EVENT_META_RESTORED,        /* numbers: the recovery epoch */
     KW_EVENT_FAILBACK,             /* after: the value of KW_FAILBACK_KEY */
+    KW_EVENT_PROXY_RESTARTED,      /* subject: its address; before, after: its versions */
     KW_EVENT_TYPES,
 };
 

@@ -129,13 +129,25 @@ static void on_cluster_record(struct kw_meta_state *state, const struct change *
 
 /* ---- other tables */
 
-/* A registration starts with the proxy's address and version. */
+/* A registration starts with the proxy's address and version. After a restart, the old one ends last. */
 static void on_proxy(struct kw_meta_state *state, const struct change *change) {
     if (change->existed && change->exists) return;
     struct kw_arg rest = change->exists ? change->after : change->before;
     struct kw_event event = {.type = change->exists ? KW_EVENT_PROXY_ADDED : KW_EVENT_PROXY_REMOVED};
     event.subject = kw_arg_cut(&rest, ' ');
     event.after = kw_arg_cut(&rest, ' ');
+    struct kw_ptable_item other;
+    uint64_t newest = 0; /* the order of the table can differ between nodes */
+    for (uint64_t cursor = 0; !change->exists && kw_ptable_next(state->tables[KW_META_PROXIES], &cursor, &other);) {
+        rest = (struct kw_arg){other.value, other.value_len};
+        if (other.version < newest || kw_arg_same(change->key, (struct kw_arg){other.key, other.key_len}) ||
+            !kw_arg_same(event.subject, kw_arg_cut(&rest, ' ')))
+            continue;
+        if (event.type == KW_EVENT_PROXY_REMOVED) event.before = event.after;
+        event.type = KW_EVENT_PROXY_RESTARTED;
+        event.after = kw_arg_cut(&rest, ' ');
+        newest = other.version;
+    }
     kw_history_append(state, &event);
 }
 

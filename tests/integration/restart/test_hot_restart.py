@@ -693,6 +693,7 @@ class MetadataService(RestartTest):
         self.assertEqual(ann("ACL", "WHOAMI"), b"ann")
         self.assertEqual(admin("CONFIG", "GET", "slowlog-max-len")[1], b"5")
         wait_until(lambda: [proxy[1] != before[0][1] for proxy in admin.ok("KEYWAY", "PROXIES")] == [True], what="one new proxy")
+        self.assertIn(b"proxy-restarted", admin.ok("KEYWAY", "HISTORY")[-1])
         admin.ok("KEYWAY", "CONFIG", "DEL", "slowlog-max-len")
         wait_until(lambda: admin("CONFIG", "GET", "slowlog-max-len") == local)
 
@@ -715,7 +716,7 @@ class MetadataService(RestartTest):
         admin, waiters = self.client(), [self.client() for _ in options]
         admin.ok("LOCK", "ACQUIRE", name, "OWNER", "a", "PX", FOREVER_S * 1000)
         for i, waiter in enumerate(waiters):
-            waiter.send(encode("LOCK", "ACQUIRE", name, "OWNER", i, "PX", 60000, "WAIT", FOREVER_S * 1000, *options[i]) + encode("PING"))
+            waiter.send(encode("LOCK", "ACQUIRE", name, "WAIT", FOREVER_S * 1000, "OWNER", i, "PX", 60000, *options[i]) + encode("PING"))
             wait_until(lambda: meta_harness.pairs(admin.ok("LOCK", "INFO", name))["waiters"] == i + 1)
         return waiters
 
