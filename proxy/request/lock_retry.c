@@ -135,9 +135,12 @@ bool kw_locked_recently(const struct kw_node *node) {
 }
 
 void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req) {
-    static const char text[] = "-TRYAGAIN A cross-slot transaction held a lock for longer than 'request-timeout', or a "
-                               "key family is moving. The command did not run.\r\n";
-    kw_request_reply_text(worker, req, text, sizeof(text) - 1);
+    static const char text[] = "-TRYAGAIN A key was still locked after 'request-timeout'. The command did not run. "
+                               "Run `keyway-cli status` and `keyway-cli transactions list` to find the holder.\r\n";
+    if (req->slot >= 0 && kw_slots_is_open(worker, (unsigned)req->slot))
+        kw_request_reply_error(worker, req, KW_STILL_MIGRATING, req->slot);
+    else
+        kw_request_reply_text(worker, req, text, sizeof(text) - 1);
 }
 
 /* Returns the delay before the retry. */

@@ -10,6 +10,8 @@
 
 #include "base/base.h"
 
+#define KW_STILL_MIGRATING "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The command did not run."
+
 struct kw_link;
 struct kw_node;
 struct kw_request;

@@ -115,9 +115,7 @@ static KW_NOINLINE void expire_request(struct kw_worker *worker, struct kw_reque
     } else if (req->reply.bytes == 0) {
         reply_unavailable(worker, req);
     } else if (kw_request_has_error(req, "ASK") || kw_request_has_error(req, "MOVED")) {
-        kw_request_reply_error(worker, req,
-                               "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The command did not run.",
-                               req->slot);
+        kw_request_reply_error(worker, req, KW_STILL_MIGRATING, req->slot);
     }
     req->pipeline->last_timeout_ms = kw_worker_mark_ms(worker);
     if (req->flags & KW_REQF_STREAMED) kw_upload_cancel(req);
