@@ -31,6 +31,7 @@ static const struct {
     {&kw_cli_command_hotkeys, NULL},
     {&kw_cli_command_databases, NULL},
     {&kw_cli_command_advice, NULL},
+    {&kw_cli_command_debug_bundle, NULL},
     {&kw_cli_command_create, "Manage the cluster"},
     {&kw_cli_command_attach, NULL},
     {&kw_cli_command_detach, NULL},

@@ -112,6 +112,15 @@ void kw_expose_end(struct kw_exposition *e) {
     kw_str_deinit(&e->labels);
 }
 
+void kw_expose_reply(struct kw_str *out, int resp, void (*write)(void *ctx, struct kw_exposition *e), void *ctx) {
+    struct kw_str text = {0};
+    struct kw_exposition e = {.out = &text};
+    write(ctx, &e);
+    kw_expose_end(&e);
+    kw_str_resp_verbatim(out, resp, text.data, text.len);
+    kw_str_deinit(&text);
+}
+
 /* ---- process metrics, named as in the Prometheus client libraries ---- */
 
 uint64_t kw_resident_bytes(void) {

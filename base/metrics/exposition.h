@@ -41,6 +41,9 @@ void kw_expose_table(struct kw_exposition *e, const struct kw_metric *rows, size
 /* Finishes the output and frees the memory that `e` owns. */
 void kw_expose_end(struct kw_exposition *e);
 
+/* Appends the metrics that `write` produces as one string in RESP version `resp`. */
+void kw_expose_reply(struct kw_str *out, int resp, void (*write)(void *ctx, struct kw_exposition *e), void *ctx);
+
 /* ---- process-level metrics: CPU, memory, logging and TLS. Thread-safe. ---- */
 
 /* Returns the resident set size, or 0 if /proc cannot be read. */

@@ -358,6 +358,13 @@ static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
     return (needs & KW_CLI_CLUSTER) == 0 || kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command);
 }
 
+int kw_cli_command_run_instead(const struct kw_cli_command *command) {
+    KW_ASSERT(command->interrupted == NULL && kw_cli.arg_count == 0);
+    (void)snprintf(kw_cli.command, sizeof(kw_cli.command), "%s", command->name);
+    if (command->check != NULL && !run_check(command, &kw_cli)) return KW_EXIT_USAGE;
+    return open_connections(&kw_cli, command->needs) ? command->run(&kw_cli) : KW_EXIT_FAILED;
+}
+
 int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **argv) {
     KW_ASSERT(kw_cli.command[0] == '\0'); /* a process runs one command */
     KW_ASSERT(command->run != NULL || command->actions != NULL);

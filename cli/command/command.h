@@ -154,6 +154,9 @@ bool kw_cli_command_take_cluster_options(int argc, char **argv, int *at);
 /* Runs `command` with the arguments after argv[0], which it reorders. Returns an enum kw_exit. */
 int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **argv);
 
+/* Runs another read-only command on the selected cluster, without arguments. Call it in a child process. */
+int kw_cli_command_run_instead(const struct kw_cli_command *command);
+
 /*
  * Opens or reopens cli->proxy: one of the proxies that the user has named, or else one that the metadata service knows.
  * Sets cli->host and cli->port. Returns false after reporting an error.
@@ -176,9 +179,10 @@ bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, const redisReply *r
 int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list));
 
 extern const struct kw_cli_command kw_cli_command_advice, kw_cli_command_attach, kw_cli_command_backup,
-    kw_cli_command_create, kw_cli_command_databases, kw_cli_command_detach, kw_cli_command_doctor,
-    kw_cli_command_events, kw_cli_command_export, kw_cli_command_failover, kw_cli_command_families,
-    kw_cli_command_hotkeys, kw_cli_command_import, kw_cli_command_library, kw_cli_command_local, kw_cli_command_lock,
-    kw_cli_command_meta, kw_cli_command_node, kw_cli_command_ops, kw_cli_command_proxy, kw_cli_command_rebalance,
-    kw_cli_command_reshard, kw_cli_command_restore, kw_cli_command_shard, kw_cli_command_slots, kw_cli_command_snapshot,
-    kw_cli_command_status, kw_cli_command_top, kw_cli_command_transactions;
+    kw_cli_command_create, kw_cli_command_databases, kw_cli_command_debug_bundle, kw_cli_command_detach,
+    kw_cli_command_doctor, kw_cli_command_events, kw_cli_command_export, kw_cli_command_failover,
+    kw_cli_command_families, kw_cli_command_hotkeys, kw_cli_command_import, kw_cli_command_library,
+    kw_cli_command_local, kw_cli_command_lock, kw_cli_command_meta, kw_cli_command_node, kw_cli_command_ops,
+    kw_cli_command_proxy, kw_cli_command_rebalance, kw_cli_command_reshard, kw_cli_command_restore,
+    kw_cli_command_shard, kw_cli_command_slots, kw_cli_command_snapshot, kw_cli_command_status, kw_cli_command_top,
+    kw_cli_command_transactions;

@@ -54,6 +54,15 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                       "4  The cluster is down: some slots are unavailable",
     },
     {
+        .name = "debug-bundle",
+        .summary = "Collect diagnostics in one archive",
+        .description = "Saves the status, events, settings, metrics and slow logs of every reachable process. The "
+                       "archive has no secrets, values or command arguments. It has addresses, user names and some "
+                       "key names.",
+        .examples = "# Collect diagnostics for a bug report\n"
+                    "keyway-cli debug-bundle",
+    },
+    {
         .name = "events",
         .summary = "Show recent failovers, migrations and other changes",
         .description = "Prints the event history of the metadata service, oldest first. It holds the last 5,000 "

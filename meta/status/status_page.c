@@ -131,6 +131,10 @@ int kw_api_open_site(struct kw_api *api, char *why, size_t why_size) {
     return err;
 }
 
+static void handle_metrics(struct kw_api_call *call) {
+    kw_expose_reply(call->out, call->resp, kw_api_metrics, call->api);
+}
+
 static void on_close(struct kw_api *api) {
     struct kw_site **site = kw_api_feature_state(api, &kw_site_feature);
     kw_site_close(*site);
@@ -138,6 +142,7 @@ static void on_close(struct kw_api *api) {
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
+    {"keyway|metrics", 2, KW_API_LOCAL, 0, handle_metrics, 0, "", "Return this node's metrics in the Prometheus text format."},
     {"keyway|overview", 2, KW_API_LOCAL, 0, handle_overview, 0, "", "Return this node's data for the status page: STATUS, SHARDS, OPS, PROXIES, the locks with the most waiters and the latest events."},
 };
 /* clang-format on */

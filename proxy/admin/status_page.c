@@ -15,6 +15,7 @@
 #include "proxy/admin/collect_stats.h"
 #include "proxy/core/stats.h"
 #include "proxy/meta/sync.h"
+#include "proxy/request/async.h"
 #include "proxy/txn/key_sampling.h"
 
 enum { COOLDOWN_MS = 50, RESP = 3 };
@@ -253,6 +254,25 @@ void kw_status_report(void *ctx) {
     await_snapshot(status, KW_SNAPSHOT_KEYS, send_report, status);
 }
 
+/* ---- KEYWAY METRICS ---- */
+
+static void reply_with_metrics(void *arg, bool ok) {
+    struct kw_job *job = arg;
+    if (ok)
+        kw_expose_reply(&job->out, job->resp, write_metrics, job->home->server->status);
+    else
+        kw_str_resp_error(&job->out, "ERR The proxy is starting or stopping, so it has no metrics.");
+    kw_job_return(job);
+}
+
+static void run_metrics_job(struct kw_worker *worker KW_UNUSED, void *job) {
+    struct kw_status *status = ((struct kw_job *)job)->home->server->status;
+    if (status->closed || status->phase == KW_STATUS_STARTING)
+        reply_with_metrics(job, false);
+    else
+        await_snapshot(status, KW_SNAPSHOT_NODES, reply_with_metrics, job);
+}
+
 /* ---- Lifecycle ---- */
 
 int kw_status_open(struct kw_status **out, uv_loop_t *loop, struct kw_server *server,
@@ -281,7 +301,8 @@ int kw_status_open(struct kw_status **out, uv_loop_t *loop, struct kw_server *se
     status->next = (struct kw_snapshot_options){.server = server, .done = on_snapshot, .ctx = status};
     uv_timer_init(loop, &status->cooldown);
     status->cooldown.data = status;
-    *out = status;
+    server->metrics = run_metrics_job;
+    *out = server->status = status;
     return 0;
 }
 

@@ -19,7 +19,7 @@
 
 enum { NAME_SHOWN_BYTES = 64 };
 
-static kw_command_handler print_help, upgrade;
+static kw_command_handler metrics, print_help, upgrade;
 
 /* The subcommands, in HELP order. */
 static const struct subcommand {
@@ -57,6 +57,7 @@ static const struct subcommand {
      "Return the most used keys of the last minute, estimated by sampling (default: 10, -1 means all)."},
     {"hotslots", NULL, kw_cmd_keyway_hotslots, false, 1, "[<count>]",
      "Return the most used slots of the last minute, estimated by sampling (default: 10, -1 means all)."},
+    {"metrics", NULL, metrics, false, 0, "", "Return this proxy's metrics in the Prometheus text format."},
     {"scripts", NULL, kw_cmd_keyway_scripts, false, 1, "[<count>]",
      "Return call statistics for scripts and functions, by total time (default: 50, -1 means all)."},
     {"slowlog", "get", kw_cmd_keyway_slowlog_get, false, 1, "[<count>]",
@@ -101,10 +102,17 @@ static const struct subcommand {
     {"help", NULL, print_help, false, 0, "", "Print this help."},
 };
 
-static void upgrade(struct kw_command_call *call) {
-    struct kw_worker *worker = call->session->worker;
+static void run_on_main_thread(struct kw_command_call *call, kw_thread_fn *run) {
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    kw_job_submit(kw_calloc(1, sizeof(struct kw_job)), worker, req, NULL, 0, worker->server->upgrade);
+    kw_job_submit(kw_calloc(1, sizeof(struct kw_job)), call->session->worker, req, NULL, 0, run);
+}
+
+static void metrics(struct kw_command_call *call) {
+    run_on_main_thread(call, call->session->worker->server->metrics);
+}
+
+static void upgrade(struct kw_command_call *call) {
+    run_on_main_thread(call, call->session->worker->server->upgrade);
 }
 
 static void append_upper(struct kw_str *out, const char *name) {

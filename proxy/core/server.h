@@ -111,6 +111,8 @@ struct kw_server {
     bool handing_over;          /* a hot restart is moving the clients to a new process; main thread only */
     _Atomic bool taking_over;   /* this is the new process of a hot restart that has not finished */
     kw_thread_fn *upgrade;      /* runs the job of KEYWAY UPGRADE on the main thread */
+    kw_thread_fn *metrics;      /* the same for KEYWAY METRICS */
+    struct kw_status *status;   /* borrowed; main thread; see admin/status_page.h */
     struct kw_client_limit client_limit;
     struct kw_server_info info;
     char address[80];       /* host:port that clients connect to */
