@@ -91,13 +91,13 @@ static void load_checkpoint(struct kw_import_job *job, FILE *file) {
             load_writers(&job->old_writers, line);
         } else if (kw_starts_with(line, (size_t)len, "source ")) {
             import = load_source(job, line);
-            if (import == NULL) job->needs_rescan = true;
+            if (import == NULL) kw_import_start_again(job, "the previous run read from another primary");
         } else if (kw_starts_with(line, (size_t)len, "key ") && import != NULL) {
             load_key(import, line + strlen("key "));
         }
         whole = strcmp(line, "end\n") == 0;
     }
-    if (!whole) job->needs_rescan = true;
+    if (!whole) kw_import_start_again(job, "the state file %s is incomplete", job->options->state);
     free(line);
 }
 
@@ -184,6 +184,7 @@ void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkp
     size_t queued = 0;
     if (!job->started || job->needs_rescan || kw_import_failed(job)) return;
     KW_ASSERT(job->pipeline.count == 0);
+    if (kind == KW_IMPORT_CHECKPOINT_LAST) kw_import_queue_postponed(job);
     for (const struct kw_import *import = job->sources; import < end; import++) queued += import->changed.table.count;
     if (kind == KW_IMPORT_CHECKPOINT_PERIODIC && queued > PERIODIC_KEYS_MAX) return;
     kw_str_clear(out);
@@ -194,6 +195,7 @@ void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkp
                       import->scanned, import->cursor);
         append_keys(out, import, &import->changed);
         append_keys(out, import, &import->rejected);
+        append_keys(out, import, &import->postponed);
         if (kind == KW_IMPORT_CHECKPOINT_LAST) append_keys(out, import, &job->tracked);
     }
     kw_str_append_text(out, "end\n");

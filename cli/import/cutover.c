@@ -85,9 +85,11 @@ static bool catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
     }
     job->deadline_ms = deadline_ms;
     for (bool first = true; !done && (first || kw_clock_ms() < deadline_ms); first = false) {
+        kw_import_queue_postponed(job);
         for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
         done = true;
-        for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].changed.first == NULL;
+        for (unsigned i = 0; i < job->count; i++)
+            done = done && job->sources[i].changed.first == NULL && job->sources[i].postponed.first == NULL;
         if (kw_import_failed(job) || job->needs_rescan || job->needs_mapping || job->in_doubt ||
             kw_cli_screen_interrupted())
             break;

@@ -90,6 +90,8 @@ static void tick(struct kw_import_job *job) {
 /* Clients are paused only while the replicas respond and the streams can be applied in a moment. */
 static bool is_ready_for_cutover(struct kw_import_job *job) {
     if (!kw_import_confirm(job, CONFIRM_MS)) return false;
+    kw_import_queue_postponed(job);
+    for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
     uint64_t begun_ms = kw_clock_ms();
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         if (!kw_import_read_offset(import) || !kw_import_feed_advance(import, import->end_offset)) return false;
@@ -128,7 +130,8 @@ static void check_target(struct kw_import_job *job) {
     for (unsigned database = 0; database < KW_DATABASES_MAX && !job->needs_rescan; database++) {
         if ((expected >> database & 1) == 0) continue;
         redisReply *keys = kw_import_ask_target(job, kw_import_target_link(job, database), "DBSIZE");
-        job->needs_rescan = kw_redis_int(keys, 0) == 0;
+        if (kw_redis_int(keys, 0) == 0)
+            kw_import_start_again(job, "database %u on %s is empty", database, options->target);
         freeReplyObject(keys);
     }
 }
@@ -163,7 +166,8 @@ static void begin(struct kw_import_job *job) {
 }
 
 static bool finish(struct kw_import_job *job) {
-    return kw_import_check_slots(job) && kw_import_confirm(job, CONFIRM_MS);
+    kw_import_queue_postponed(job);
+    return is_in_sync(job) && kw_import_check_slots(job) && kw_import_confirm(job, CONFIRM_MS);
 }
 
 void kw_import_job_run(struct kw_import_job *job) {
@@ -192,7 +196,7 @@ void kw_import_job_run(struct kw_import_job *job) {
         }
     }
     bool was_following = options->cut_over == NULL && !options->no_follow && !kw_import_failed(job);
-    if (was_following) job->complete = update_mapping(job) && is_in_sync(job) && finish(job);
+    if (was_following) job->complete = update_mapping(job) && finish(job);
     kw_import_clear_progress(job);
     restart_if_needed(job);
     if (!job->in_doubt && job->pipeline.count == 0) job->writers.proxy[0] = '\0';
@@ -256,6 +260,7 @@ bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_option
     else
         add_primaries(job, topology);
     if (options->inspect == NULL) kw_import_state_open(job);
+    if (!job->resumed) job->needs_rescan = true; /* the first scan needs no explanation */
     for (unsigned i = 0; i < job->count && kw_import_open(&job->sources[i]); i++)
         kw_import_refresh_databases(&job->sources[i]);
     if (kw_import_failed(job)) kw_report_error("%s", job->error);

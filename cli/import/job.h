@@ -27,6 +27,7 @@ enum { KW_IMPORT_LARGE_BYTES = 32 * 1024 * 1024 };      /* a key of this size is
 enum { KW_IMPORT_PIPELINE = 1024 };                     /* maximum number of writes in flight */
 enum { KW_IMPORT_READ_ONLY = 1000000 };                 /* a cutover adds this to 'min-replicas-to-write' */
 enum { KW_IMPORT_NO_TTL = -1, KW_IMPORT_MISSING = -2 }; /* replies to PEXPIRETIME and HPEXPIRETIME */
+enum { KW_IMPORT_BACKLOG_MB = 64 };                     /* the smallest backlog to recommend */
 enum { KW_IMPORT_DEFAULT_SHARE = 30 };                  /* percent */
 
 /* How much of a tracked key has been written to the target. */
@@ -138,13 +139,15 @@ struct kw_import {
     uint64_t caught_up_ms; /* when the stream was last read to its end */
     bool is_behind;        /* that was a while ago */
     uint64_t acked_ms;     /* time of the last REPLCONF ACK */
+    uint64_t watched_ms;   /* when the source was last checked for harm */
     uint64_t resume_us;    /* when --share allows the next read */
 
-    struct kw_import_set changed;  /* queued for copying. For a tracked key, only its groups' counters are copied. */
-    struct kw_import_set rejected; /* their latest copy failed permanently, so they are missing from the target */
-    uint64_t functions;            /* hash of the libraries that were last copied, or 0 */
-    long long min_replicas;        /* the source's 'min-replicas-to-write' when the cutover began */
-    bool lag_was_zero;             /* likewise, its 'min-replicas-max-lag' was 0 */
+    struct kw_import_set changed;   /* queued for copying. For a tracked key, only its groups' counters are copied. */
+    struct kw_import_set rejected;  /* their latest copy failed permanently, so they are missing from the target */
+    struct kw_import_set postponed; /* streams whose copies lack records of XADD IDMPAUTO */
+    uint64_t functions;             /* hash of the libraries that were last copied, or 0 */
+    long long min_replicas;         /* the source's 'min-replicas-to-write' when the cutover began */
+    bool lag_was_zero;              /* likewise, its 'min-replicas-max-lag' was 0 */
     enum kw_import_phase phase;
     unsigned scanned; /* the phase's position: an index into `links` or the job's `targets`, and a cursor */
     char cursor[24];
@@ -347,6 +350,8 @@ static inline bool kw_import_is_late(const struct kw_import *import) {
 void kw_import_queue(const struct kw_import_key *key, bool is_late);
 /* Does the same, and stops tracking the key, so that all of it is copied. That frees `key` if it is the tracked one. */
 void kw_import_invalidate(const struct kw_import_key *key, bool is_late);
+/* Invalidates the keys in `postponed`. The job must do so before it can finish. */
+void kw_import_queue_postponed(struct kw_import_job *job);
 /* Starts to track a key as KW_IMPORT_UNWRITTEN, and returns the tracked one. May stop tracking small keys. */
 struct kw_import_key *kw_import_track(const struct kw_import_key *key);
 /* Returns the key if it is tracked for this source. It is valid until the next write, flush or read of a stream. */
@@ -402,8 +407,8 @@ void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, 
 /* Waits for the replies to all writes. Call it before sending anything else on one of the job's `targets`. */
 void kw_import_flush(struct kw_import_job *job);
 
-/* Sets `needs_rescan`, and reports why. Fails a comparison instead. */
-void kw_import_start_again(struct kw_import_job *job, const char *reason);
+/* Sets `needs_rescan`, and reports the reason, which follows "because". Fails a job that writes nothing instead. */
+void kw_import_start_again(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
 /* Sets `needs_rescan` if the target may have lost writes. Returns false if that, or its state, is unknown. */
 bool kw_import_check_history(struct kw_import_job *job);
 /* Waits up to `ms` until the target's replicas have every write, but not for an offline one. True if they all do. */

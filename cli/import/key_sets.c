@@ -150,6 +150,14 @@ void kw_import_invalidate(const struct kw_import_key *key, bool is_late) {
     kw_import_set_remove(&key->source->job->tracked, key);
 }
 
+void kw_import_queue_postponed(struct kw_import_job *job) {
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        for (const struct kw_import_key *key = import->postponed.first; key != NULL; key = key->next)
+            kw_import_invalidate(key, key->is_late);
+        kw_import_set_clear(&import->postponed);
+    }
+}
+
 struct kw_import_key *kw_import_track(const struct kw_import_key *key) {
     struct kw_import_job *job = key->source->job;
     if (job->tracked.table.count >= job->tracked_kept + SMALL_TRACKED_MAX) {
@@ -203,5 +211,6 @@ void kw_import_remap(struct kw_import_job *job, unsigned long long mapping) {
     for (unsigned i = 0; i < job->count; i++) {
         remap_set(&job->sources[i].changed);
         remap_set(&job->sources[i].rejected);
+        remap_set(&job->sources[i].postponed);
     }
 }

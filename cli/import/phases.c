@@ -30,17 +30,24 @@ bool kw_import_open(struct kw_import *import) {
     kw_redis_info_text(kw_redis_string(info), "run_id", run_id, sizeof(run_id));
     import->expires_at = kw_redis_info_number(kw_redis_string(info), "redis_version") >= 7;
     freeReplyObject(info);
-    if (strcmp(run_id, import->run_id) != 0) import->job->needs_rescan = true;
+    if (strcmp(run_id, import->run_id) != 0)
+        kw_import_start_again(import->job, "%s %s since the previous run", import->address,
+                              import->run_id[0] != '\0' ? "has restarted" : "has become a primary");
     memcpy(import->run_id, run_id, sizeof(run_id));
     learn_commands(import);
     return true;
 }
 
+static void clear_keys(struct kw_import *import) {
+    kw_import_set_clear(&import->changed);
+    kw_import_set_clear(&import->rejected);
+    kw_import_set_clear(&import->postponed);
+}
+
 void kw_import_close(struct kw_import *import) {
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++) redisFree(import->links[i]);
     redisFree(import->feed);
-    kw_import_set_clear(&import->changed);
-    kw_import_set_clear(&import->rejected);
+    clear_keys(import);
 }
 
 /* ---- Phases */
@@ -57,8 +64,7 @@ static void phase_begin(struct kw_import *import, enum kw_import_phase phase) {
 void kw_import_restart(struct kw_import *import) {
     phase_begin(import, KW_IMPORT_COPY);
     import->functions = 0;
-    kw_import_set_clear(&import->changed);
-    kw_import_set_clear(&import->rejected);
+    clear_keys(import);
 }
 
 /* Returns the bit mask of the databases that the phase scans. The first source sweeps a shared target for all. */

@@ -3,21 +3,27 @@
  * that has never had a replica has no backlog. Requesting a full sync creates one, and that connection is closed right
  * away.
  *
+ * The source takes the job for a replica, although it can never be promoted. The job therefore acknowledges no write,
+ * hides from Sentinel, and disconnects when the source would wait for it or rely on it.
+ *
  * If the backlog overflows or the source restarts, changes are missed, and `needs_rescan` restarts the job.
  */
 #include <poll.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/connect/link.h"
 #include "cli/import/job.h"
+#include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 5000, BACKLOG_WAIT_MS = 5000, POLL_MS = 20, ACK_MS = 1000, ARGS_INLINE = 64, READ_MS = 100 };
-enum { BEHIND_MS = 100 };
+enum { BEHIND_MS = 100, WATCH_MS = 200 };
 
 /* ---- Stream position */
 
@@ -56,16 +62,31 @@ static bool read_position(struct kw_import *import) {
     return active && import->replid[0] != '\0';
 }
 
+/* Sentinel remembers every replica forever, unless its port is invalid. */
+static void hide_from_sentinel(redisContext *link) {
+    redisReply *sentinels = kw_cli_link_command(link, "PUBSUB NUMSUB __sentinel__:hello");
+    if (kw_redis_int(kw_redis_at(sentinels, 1), 1) > 0)
+        freeReplyObject(kw_cli_link_command(link, "REPLCONF listening-port -1"));
+    freeReplyObject(sentinels);
+}
+
+/* With "eof", a source waits for 'repl-diskless-sync-delay' before it forks, and the connection is closed by then. */
 static redisContext *link_open(const struct kw_import *import) {
     char error[128];
     const struct kw_cli_login *login = &import->job->options->source_login;
-    return kw_cli_link_open_at(login, import->address, TIMEOUT_MS, error, sizeof(error));
+    redisContext *link = kw_cli_link_open_at(login, import->address, TIMEOUT_MS, error, sizeof(error));
+    if (link == NULL) return NULL;
+    if (import->job->owners == NULL) hide_from_sentinel(link);
+    freeReplyObject(kw_cli_link_command(link, "REPLCONF capa eof capa psync2"));
+    return link;
 }
 
+/* A source without that delay forks at once. Since Redis 7, the filter keeps it from saving or sending any key. */
 static bool create_backlog(struct kw_import *import) {
     uint64_t deadline_ms = kw_clock_ms() + BACKLOG_WAIT_MS;
     redisContext *link = link_open(import);
     if (link == NULL) return false;
+    freeReplyObject(kw_cli_link_command(link, "REPLCONF rdb-only 1 rdb-filter-only functions"));
     (void)redisAppendCommand(link, "PSYNC ? -1");
     (void)kw_cli_link_flush(link);
     bool active = read_position(import);
@@ -99,14 +120,12 @@ static void reveal_database(struct kw_import *import, redisContext *link) {
 
 static bool start_psync(struct kw_import *import, redisContext *link) {
     if (import->selected == KW_IMPORT_UNKNOWN) reveal_database(import, link);
-    redisReply *known = kw_cli_link_command(link, "REPLCONF capa psync2");
     redisReply *reply = kw_cli_link_command(link, "PSYNC %s %llu", import->replid, import->offset + 1);
     bool good = parse_psync_reply(import, reply);
     if (!good && kw_redis_is(reply, REDIS_REPLY_ERROR))
         kw_import_fail(import->job,
                        "Cannot replicate from %s (%s). The %s requires permission to run PSYNC and REPLCONF there.",
                        import->address, reply->str, import->job->options->noun);
-    freeReplyObject(known);
     freeReplyObject(reply);
     if (good)
         import->feed = link;
@@ -115,22 +134,105 @@ static bool start_psync(struct kw_import *import, redisContext *link) {
     return good;
 }
 
+static void report_overflow(const struct kw_import *import, const char *info) {
+    char missed[KW_CLI_AMOUNT_SIZE], size[KW_CLI_AMOUNT_SIZE];
+    unsigned long long bytes = (unsigned long long)kw_redis_info_number(info, "master_repl_offset") - import->offset;
+    unsigned long long wanted_mb = KW_IMPORT_BACKLOG_MB;
+    while (wanted_mb < 2 * (bytes >> 20)) wanted_mb *= 2;
+    kw_import_start_again(
+        import->job,
+        "%s received %s of writes while the %s was disconnected, and its replication backlog holds only %s. To prevent "
+        "this, run `CONFIG SET repl-backlog-size %llumb` there",
+        import->address, kw_cli_amount_bytes(missed, bytes), import->job->options->noun,
+        kw_cli_amount_bytes(size, (unsigned long long)kw_redis_info_number(info, "repl_backlog_size")), wanted_mb);
+}
+
+/* A PSYNC that cannot continue starts a full sync, so this checks first. Returns false after restarting the job. */
+static bool backlog_has_offset(struct kw_import *import) {
+    redisReply *reply = kw_import_ask_source(import, import->source, "INFO replication");
+    const char *info = kw_redis_string(reply);
+    long long next = (long long)import->offset + 1;
+    bool found = false;
+    if (reply == NULL) return false;
+    if (!kw_redis_info_is(info, "repl_backlog_active", "1"))
+        kw_import_start_again(
+            import->job,
+            "%s has released its replication backlog. To prevent this, run `CONFIG SET repl-backlog-ttl 0` there",
+            import->address);
+    else if (!kw_redis_info_is(info, "master_replid", import->replid) &&
+             !(kw_redis_info_is(info, "master_replid2", import->replid) &&
+               next <= kw_redis_info_number(info, "second_repl_offset")))
+        kw_import_start_again(import->job, "%s has a new replication history, for example after a failover",
+                              import->address);
+    else if (next < kw_redis_info_number(info, "repl_backlog_first_byte_offset"))
+        report_overflow(import, info);
+    else
+        found = true;
+    freeReplyObject(reply);
+    return found;
+}
+
 bool kw_import_feed_open(struct kw_import *import) {
     KW_ASSERT(import->feed == NULL);
     redisContext *link = link_open(import);
     if (link == NULL) return false;
-    if (import->replid[0] != '\0') {
+    if (import->replid[0] != '\0' && backlog_has_offset(import)) {
         if (start_psync(import, link)) return true;
         if (kw_import_failed(import->job)) return false;
-        link = link_open(import); /* the source is sending a snapshot on the old connection */
+        (void)backlog_has_offset(import); /* it may have overflowed just now */
+        link = link_open(import);
     }
-    import->job->needs_rescan = true;
+    if (kw_import_failed(import->job)) {
+        redisFree(link);
+        return false;
+    }
+    kw_import_start_again(import->job, "%s could not resume its replication stream", import->address);
     import->selected = KW_IMPORT_UNKNOWN;
     bool has_backlog = link != NULL && (read_position(import) || create_backlog(import));
     if (!has_backlog) redisFree(link);
     bool good = has_backlog && start_psync(import, link);
     if (!good) import->replid[0] = '\0';
     return good;
+}
+
+/* ---- Protecting the source */
+
+/* A server waits for its replicas before it saves and exits. */
+static void check_shutdown(struct kw_import *import) {
+    redisReply *info = kw_import_ask_source(import, import->source, "INFO server");
+    if (kw_redis_info_find(kw_redis_string(info), "shutdown_in_milliseconds") != NULL)
+        kw_import_fail(import->job,
+                       "The %s stopped because %s is shutting down. Run the same command again once it is back.",
+                       import->job->options->noun, import->address);
+    freeReplyObject(info);
+}
+
+/* 'min-replicas-to-write' counts every connection that sends heartbeats, whatever their offset. */
+static void check_min_replicas(struct kw_import *import) {
+    struct kw_node_info node = {0};
+    redisReply *reply = kw_import_ask_source(import, import->source, "INFO replication");
+    const char *info = kw_redis_string(reply);
+    long long good = kw_redis_info_number(info, "min_slaves_good_slaves");
+    (void)kw_node_info_parse(&node, info, strlen(info));
+    freeReplyObject(reply);
+    if (good <= 0 || kw_node_info_is_replica(&node)) return;
+    reply = kw_import_ask_source(import, import->source, "CONFIG GET min-replicas-to-write");
+    long long required = kw_redis_len(reply) == 2 ? strtoll(kw_redis_string(reply->element[1]), NULL, 10) : 1;
+    freeReplyObject(reply);
+    if (good >= required && good - node.followers < required)
+        kw_import_fail(import->job,
+                       "The %s stopped because %s has too few replicas for its 'min-replicas-to-write', and would "
+                       "accept writes by counting this command as one. Restore its replicas or lower the setting, then "
+                       "run the same command again.",
+                       import->job->options->noun, import->address);
+}
+
+static void watch_source(struct kw_import *import) {
+    if (kw_clock_ms() - import->watched_ms < WATCH_MS || kw_import_failed(import->job)) return;
+    check_shutdown(import);
+    check_min_replicas(import);
+    import->watched_ms = kw_clock_ms();
+    if (kw_import_failed(import->job)) feed_close(import);
 }
 
 /* ---- Reading */
@@ -155,7 +257,7 @@ static void consume_command(struct kw_import *import, const redisReply *command)
     if (argv != inline_argv) kw_free(argv);
 }
 
-/* Offset 0 never counts toward a client's WAIT. */
+/* Offset 0 never counts toward a client's WAIT, and keeps FAILOVER from choosing the job as the new primary. */
 void kw_import_feed_acknowledge(struct kw_import *import) {
     if (import->feed == NULL || kw_clock_ms() - import->acked_ms < ACK_MS) return;
     import->acked_ms = kw_clock_ms();
@@ -180,6 +282,7 @@ static void drain(struct kw_import *import, unsigned long long limit) {
     }
     kw_import_feed_acknowledge(import);
     if (import->feed->err != 0) feed_close(import);
+    watch_source(import);
 }
 
 static void receive(struct kw_import *import, unsigned long long limit) {

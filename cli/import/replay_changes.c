@@ -5,6 +5,7 @@
  */
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/resp/command_writer.h"
 #include "cli/import/job.h"
 #include "cluster/catalog/command.h"
@@ -24,6 +25,10 @@ static bool is_one_of(const struct kw_arg *word, const char *names) {
         if (name.len == word->len && strncasecmp(name.data, word->data, name.len) == 0) return true;
     }
     return false;
+}
+
+static bool is_keyway_command(const struct kw_arg *name) {
+    return strncasecmp(name->data, "kw.", strlen("kw.")) == 0;
 }
 
 /* ---- Queueing */
@@ -46,6 +51,13 @@ static void queue_change(struct kw_import *import, int database, struct kw_arg n
     }
 }
 
+/* For a command that may have changed any key. Keyway's module names the keys that it changes. */
+static void rescan_after(struct kw_import *import, const struct kw_arg *name) {
+    if (is_keyway_command(name)) return;
+    kw_import_start_again(import->job, "%s ran the command '%.40s', which does not name the keys that it changes",
+                          import->address, name->data);
+}
+
 /* Asks the source for the keys of a command that the command table cannot parse. */
 static void queue_unknown(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
     struct kw_str query = {0};
@@ -56,6 +68,8 @@ static void queue_unknown(struct kw_import *import, int database, const struct k
     const char *error = kw_redis_error(reply, "ERR"); /* a command without keys gets ERR */
     if (strncmp(error, "ERR", 3) != 0)
         kw_import_fail(import->job, "Cannot look up the keys of a command on %s: %s", import->address, error);
+    else if (reply != NULL && kw_redis_len(reply) == 0)
+        rescan_after(import, &argv[0]);
     KW_REDIS_FOREACH (key, reply) {
         if (key->type == REDIS_REPLY_STRING) queue_change(import, database, (struct kw_arg){key->str, key->len});
     }
@@ -182,6 +196,77 @@ static void replay_list_move(struct kw_import *import, int database, const struc
     }
 }
 
+/* The positions of the options of XADD or XTRIM, or 0. */
+struct stream_options {
+    size_t limit, producer;
+    size_t end;        /* for XADD, the position of the ID */
+    bool is_automatic; /* IDMPAUTO instead of IDMP */
+    bool has_exact_minid, has_acked;
+};
+
+static struct stream_options parse_stream_options(const struct kw_arg *argv, size_t argc) {
+    struct stream_options found = {0};
+    size_t at = 2;
+    while (at < argc) {
+        if (at + 1 < argc && is_one_of(&argv[at], "maxlen minid")) {
+            found.has_exact_minid = kw_arg_is(&argv[at], "minid") && kw_arg_is(&argv[at + 1], "=");
+            at += is_one_of(&argv[at + 1], "= ~") ? 3 : 2;
+        } else if (kw_arg_is(&argv[at], "limit")) {
+            found.limit = at;
+            at += 2;
+        } else if (is_one_of(&argv[at], "idmp idmpauto")) {
+            found.producer = at;
+            found.is_automatic = kw_arg_is(&argv[at], "idmpauto");
+            at += found.is_automatic ? 2 : 3;
+        } else if (is_one_of(&argv[at], "nomkstream keepref delref acked")) {
+            found.has_acked |= kw_arg_is(&argv[at], "acked");
+            at++;
+        } else {
+            break;
+        }
+    }
+    found.end = at;
+    return found;
+}
+
+/* Only the server can compute the ID that IDMPAUTO records, so one later copy brings all such records. */
+static void postpone_copy(struct kw_import *import, int database, struct kw_arg name) {
+    const struct kw_import_key *key = kw_import_find_tracked(import, (unsigned)database, name);
+    if (key != NULL && kw_import_set_find(&import->postponed, key) == NULL)
+        kw_import_set_add(&import->postponed, key)->is_late = kw_import_is_late(import);
+}
+
+/*
+ * Servers replicate XADD and XTRIM in forms that they reject from clients: LIMIT with an exact threshold, which
+ * replicas ignore, and an idempotent producer with an explicit ID.
+ */
+static void replay_add_or_trim(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
+    struct stream_options at = parse_stream_options(argv, argc);
+    /* "MINID ~" is replicated as the first remaining ID, but ACKED may also have removed later entries. */
+    if ((at.has_exact_minid && at.has_acked) || (at.producer != 0 && at.end >= argc)) {
+        queue_change(import, database, argv[1]);
+        return;
+    }
+    if (at.producer != 0 && kw_arg_is(&argv[at.end], "*")) return; /* a duplicate, which added nothing */
+    struct kw_arg *plain = kw_calloc(argc, sizeof(*plain));
+    size_t count = 0;
+    for (size_t i = 0; i < argc; i++) {
+        if (i > 0 && (i == at.limit || i == at.producer))
+            i += i == at.limit || at.is_automatic ? 1 : 2;
+        else
+            plain[count++] = argv[i];
+    }
+    replay(import, database, plain, count, 1U << 1);
+    kw_free(plain);
+    if (at.is_automatic) {
+        postpone_copy(import, database, argv[1]);
+    } else if (at.producer != 0) {
+        const struct kw_arg record[] = {kw_arg_of("XIDMPRECORD"), argv[1], argv[at.producer + 1], argv[at.producer + 2],
+                                        argv[at.end]};
+        replay(import, database, record, KW_ARRAY_LEN(record), 1U << 1);
+    }
+}
+
 /* Clients can write faster than the target. A copy replaces any number of commands, so it catches up with a hot key. */
 static void queue_if_hot(struct kw_import *import, int database, struct kw_arg name) {
     struct kw_import_key *key = kw_import_find_tracked(import, (unsigned)database, name);
@@ -200,6 +285,8 @@ static bool try_replay(struct kw_import *import, int database, const struct kw_c
         queue_change(import, database, argv[keys->pos[0]]);
     } else if (keys->count == 2 && is_one_of(&argv[0], "lmove rpoplpush")) {
         replay_list_move(import, database, argv, argc);
+    } else if (is_one_of(&argv[0], "xadd xtrim")) {
+        replay_add_or_trim(import, database, argv, argc);
     } else if (argc == 4 && kw_arg_is(&argv[0], "smove") && !kw_arg_same(argv[1], argv[2])) {
         replay(import, database, (struct kw_arg[]){kw_arg_of("SREM"), argv[1], argv[3]}, 3, 1U << 1);
         replay(import, database, (struct kw_arg[]){kw_arg_of("SADD"), argv[2], argv[3]}, 3, 1U << 1);
@@ -228,8 +315,8 @@ static void apply_to_keys(struct kw_import *import, int database, const struct k
     kw_key_positions_deinit(&keys);
     /* A command such as SFLUSH deletes keys without naming them. */
     if (command != NULL && !kw_command_has_keys(command) && command->flags & KW_CMD_WRITE &&
-        command->acl_categories & KW_ACL_KEYSPACE)
-        import->job->needs_rescan = true;
+        !kw_arg_is(&argv[0], "function"))
+        rescan_after(import, &argv[0]);
 }
 
 /* Libraries that the sources still have are loaded again before the job finishes. `name` ends with a NUL. */
@@ -244,8 +331,7 @@ static void delete_library(struct kw_import_job *job, const char *name) {
     for (unsigned i = 0; i < job->count; i++) job->sources[i].functions = 0;
 }
 
-void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
-    KW_ASSERT(argc > 0);
+static void apply(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
     const struct kw_import_options *options = import->job->options;
     long long number;
     bool ours =
@@ -253,7 +339,7 @@ void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t
     if (kw_arg_is(&argv[0], "select")) {
         import->selected = argc > 1 && kw_arg_int(&argv[1], &number) ? (int)number : KW_IMPORT_UNKNOWN;
     } else if (is_one_of(&argv[0], "flushall swapdb") || (ours && kw_arg_is(&argv[0], "flushdb"))) {
-        import->job->needs_rescan = true;
+        rescan_after(import, &argv[0]);
     } else if (argc == 3 && kw_arg_is(&argv[0], "function") && kw_arg_is(&argv[1], "delete")) {
         delete_library(import->job, argv[2].data);
     } else if (kw_arg_is(&argv[0], "function") && options->reload_mapping != NULL) {
@@ -264,4 +350,25 @@ void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t
     } else if (ours) {
         apply_to_keys(import, import->selected, argv, argc);
     }
+}
+
+/* The stream has the names that 'rename-command' has assigned. COMMAND INFO returns the original one. */
+void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
+    KW_ASSERT(argc > 0);
+    if (kw_command_resolve(argv, argc) != NULL || is_keyway_command(&argv[0])) {
+        apply(import, argv, argc);
+        return;
+    }
+    redisReply *info = kw_import_ask_source(import, import->source, "COMMAND INFO %b", argv[0].data, argv[0].len);
+    struct kw_arg *original = memcpy(kw_calloc(argc, sizeof(*argv)), argv, argc * sizeof(*argv));
+    original[0] = kw_arg_of(kw_redis_string(kw_redis_at(kw_redis_at(info, 0), 0)));
+    if (original[0].len > 0)
+        apply(import, original, argc);
+    else if (info != NULL)
+        kw_import_start_again(
+            import->job,
+            "%s ran an unknown command, which may have changed any key. To identify such commands, allow COMMAND there",
+            import->address);
+    kw_free(original);
+    freeReplyObject(info);
 }

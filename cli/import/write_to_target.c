@@ -230,7 +230,12 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
     return true;
 }
 
-void kw_import_start_again(struct kw_import_job *job, const char *reason) {
+void kw_import_start_again(struct kw_import_job *job, const char *fmt, ...) {
+    char reason[sizeof(job->error)];
+    va_list args;
+    va_start(args, fmt);
+    (void)vsnprintf(reason, sizeof(reason), fmt, args);
+    va_end(args);
     kw_import_clear_progress(job);
     if (!job->needs_rescan && job->options->inspect != NULL)
         kw_import_fail(job, "The comparison stopped because %s. Run the same command again.", reason);
@@ -240,10 +245,7 @@ void kw_import_start_again(struct kw_import_job *job, const char *reason) {
 }
 
 static void start_again(struct kw_import_job *job) {
-    char reason[KW_TOPO_ADDR_SIZE + 80];
-    (void)snprintf(reason, sizeof(reason), "%s may have lost writes in a failover, restart or eviction",
-                   job->options->target);
-    kw_import_start_again(job, reason);
+    kw_import_start_again(job, "%s may have lost writes in a failover, restart or eviction", job->options->target);
 }
 
 /* Returns false if a primary does not respond. */

@@ -91,7 +91,8 @@ static void set_field(struct kw_node_info *out, const struct field *field, const
 }
 
 bool kw_node_info_is_follower(const char *line, size_t len) {
-    return kw_starts_with(line, len, "slave") && memmem(line, len, ",port=0,", strlen(",port=0,")) != NULL;
+    return kw_starts_with(line, len, "slave") && (memmem(line, len, ",port=0,", strlen(",port=0,")) != NULL ||
+                                                  memmem(line, len, ",port=-1,", strlen(",port=-1,")) != NULL);
 }
 
 bool kw_node_info_next_replica(struct kw_arg *rest, struct kw_online_replica *out) {
