@@ -708,10 +708,9 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "import",
         .summary = "Migrate data from a running Redis server or cluster",
         .usage = "SOURCE [options]",
-        .description =
-            "Copies every key in every database of SOURCE (HOST:PORT) and its functions into Keyway, and then "
-            "keeps replicating changes until you press Ctrl-C. The source stays online. If "
-            "the import is interrupted, run the same command in the same directory to resume.",
+        .description = "Copies the keys and functions of SOURCE (HOST:PORT) into Keyway, verifies them, and replicates "
+                       "changes until you cut over. The source stays online. To resume after an interruption, run the "
+                       "same command in the same directory.",
         .examples = "# Copy all databases and keep them in sync\n"
                     "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379\n\n"
                     "# Cut over: copy the last changes and make the source read-only\n"
@@ -727,9 +726,9 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "import verify",
         .summary = "Compare the source of an import with Keyway",
         .usage = "SOURCE [options]",
-        .description = "Compares every key's value and TTL, the groups and pending entries of streams, and the "
-                       "functions. It changes nothing. A key that is being written can differ, so run it while "
-                       "neither side receives writes.",
+        .description =
+            "Compares every key's value and TTL, the groups and pending entries of streams, and the "
+            "functions. It changes nothing. If the source receives writes, run it on the host of the running import.",
         .examples = "# Check the copy after the cutover\n"
                     "keyway-cli import verify 10.0.0.5:6379 --proxy 10.0.0.1:7379",
         .redis_role = "the source, if it has none of its own",

@@ -11,6 +11,8 @@
  *
  * A change of any other family can give a stored name another meaning. All keys are then copied again.
  */
+#include "cli/export/export.h"
+
 #include <stdio.h>
 
 #include "base/alloc.h"
@@ -28,7 +30,7 @@
 enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000 };
 enum { COPY = 1, VERIFY = 2 }; /* actions */
 
-static bool switches, reverse, dry_run;
+static bool reverse, dry_run;
 static struct kw_import_options options = {.noun = "export", .share = KW_IMPORT_DEFAULT_SHARE};
 
 static struct {
@@ -200,7 +202,7 @@ static int print_plan(const struct kw_import_job *job) {
                      options.overwrites || job->resumed ? ", replacing its keys there" : "");
     }
     (void)printf("Would copy the function libraries to %s.\n", options.target);
-    if (switches) (void)puts("Would pause writes briefly, and make the cluster read-only.");
+    if (options.switches) (void)puts("Would pause writes briefly, and make the cluster read-only.");
     (void)puts("This was a dry run. No changes were made.");
     return KW_EXIT_OK;
 }
@@ -239,14 +241,24 @@ static int run_export(struct kw_cli_context *cli) {
         options.to_target = to_target;
         options.to_source = to_source;
         options.reload_mapping = reload_mapping;
-        options.cut_over = switches ? cut_over : NULL;
+        options.cut_over = cut_over;
         options.json = cli->json;
-        if (kw_import_job_open(&job, &options, cli->pool.topology, NULL)) code = run_job(&job);
+        if ((dry_run || !kw_import_delegate(&options, &code)) &&
+            kw_import_job_open(&job, &options, cli->pool.topology, NULL))
+            code = run_job(&job);
     }
     kw_import_job_close(&job);
     kw_cli_naming_deinit(&export.naming);
     kw_cli_redis_node_close(&export.target);
     return code;
+}
+
+int kw_cli_export_reverse(struct kw_cli_context *cli, const struct kw_cli_login *login, unsigned share) {
+    reverse = true;
+    options.target = cli->args[0];
+    options.target_login = *login;
+    options.share = share;
+    return kw_cli_login_complete(&cli->login) && kw_cli_open_proxy(cli) ? run_export(cli) : KW_EXIT_FAILED;
 }
 
 static int run_verify(struct kw_cli_context *cli) {
@@ -269,14 +281,15 @@ static bool check(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_option options_table[] = {
-    {"switch", NULL, "Once in sync, pause writes, copy the last changes and make the cluster read-only",
-     .flag = &switches, .actions = COPY},
+    {"switch", NULL, "Once verified, pause writes, copy the last changes and make the cluster read-only",
+     .flag = &options.switches, .actions = COPY},
     {"reverse", NULL, "Overwrite the server that you have imported from and cut over, and keep it up to date",
      .flag = &reverse, .actions = COPY},
     {"dry-run", NULL, "Print the changes without making them", .flag = &dry_run, .actions = COPY},
     {"force", NULL, "Allow --reverse to empty the databases that are empty in Keyway", .flag = &kw_cli.force,
      .actions = COPY},
     {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},
+    {"skip-verify", NULL, "Cut over without comparing both sides", .flag = &options.skips_verify, .actions = COPY},
     {"share", "PERCENT", "Use at most this percentage of each primary's time (default: 30)", .number = &options.share,
      .min = 1, .max = 100},
     {"state", "FILE", "Save progress to FILE (default: keyway-export-TARGET in the current directory)",

@@ -191,8 +191,9 @@ void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkp
     kw_str_printf(out, "target %llu %llu %llu\n", job->history, job->evicted, job->mapping);
     for (const struct kw_import *import = job->sources; import < end; import++) {
         kw_str_printf(out, "source %s %s %s %llu %d %d %u %s\n", import->address, import->run_id,
-                      import->replid[0] != '\0' ? import->replid : "?", import->offset, import->selected, import->phase,
-                      import->scanned, import->cursor);
+                      import->replid[0] != '\0' ? import->replid : "?", import->offset, import->selected,
+                      import->phase < KW_IMPORT_FOLLOW ? import->phase : KW_IMPORT_FOLLOW, import->scanned,
+                      import->cursor);
         append_keys(out, import, &import->changed);
         append_keys(out, import, &import->rejected);
         append_keys(out, import, &import->postponed);

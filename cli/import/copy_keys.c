@@ -70,8 +70,7 @@ static void on_read_error(struct kw_rebuild *job, const char *error) {
         kw_import_fail(key->source->job, "Cannot read keys from %s: %s", key->source->address, error);
 }
 
-/* Returns true for an error that a retry can fix, such as one caused by a failover, slot migration or slow script. */
-static bool is_transient(const char *error) {
+bool kw_import_is_transient(const char *error) {
     static const char *const list[] = {"CLUSTERDOWN", "TRYAGAIN", "LOADING", "INDOUBT", "BUSY",   "MASTERDOWN",
                                        "NOREPLICAS",  "TIMEOUT",  "MOVED",   "ASK",     "NOGROUP"};
     size_t len = strcspn(error, " ");
@@ -101,7 +100,7 @@ static void reject(struct kw_rebuild *job, const char *error) {
     kw_import_set_remove(&key->source->job->tracked, key);
     kw_rebuild_write(job, "UNLINK %b", key->copy, key->copy_len);
     kw_import_flush(key->source->job);
-    if (key->reason != NULL && is_transient(key->reason)) requeue(key);
+    if (key->reason != NULL && kw_import_is_transient(key->reason)) requeue(key);
 }
 
 static void on_write_error(struct kw_rebuild *job) {
@@ -113,7 +112,7 @@ static void on_write_error(struct kw_rebuild *job) {
     if (strstr(error, "payload version") != NULL) {
         key->source->formats_differ = true;
         requeue(key);
-    } else if (is_transient(error) || job->only_groups) {
+    } else if (kw_import_is_transient(error) || job->only_groups) {
         kw_import_show_status(all, "Waiting for %s to accept writes: %s", all->options->target, error);
         requeue(key);
     } else if (has_code(error, "OOM") || has_code(error, "NO") || has_code(error, "READONLY")) {
@@ -127,24 +126,28 @@ static void on_write_error(struct kw_rebuild *job) {
 
 /* ---- Rounds */
 
-static bool may_continue(const struct kw_import_job *job) {
+bool kw_import_may_continue(const struct kw_import_job *job) {
     return !kw_import_failed(job) && !job->needs_rescan && !job->in_doubt && !kw_cli_screen_interrupted() &&
            (job->deadline_ms == 0 || kw_clock_ms() < job->deadline_ms);
 }
 
-/* Applies the streams until --share allows a read. The limit is lifted while clients are paused or changes pile up. */
-static void throttle(struct kw_import *import) {
+void kw_import_throttle(struct kw_import *import) {
     uint64_t now_us = kw_clock_us();
     bool hurries = import->job->deadline_ms != 0 || import->changed.table.count >= KW_IMPORT_PAGE;
     kw_import_follow(import->job,
                      hurries || now_us >= import->resume_us ? 0 : (unsigned)((import->resume_us - now_us) / 1000));
 }
 
+void kw_import_charge(struct kw_import *import, uint64_t begun_us) {
+    unsigned share = import->job->options->share;
+    uint64_t now_us = kw_clock_us(), pause_us = (now_us - begun_us) * (100 - share) / share;
+    import->resume_us = now_us + (pause_us < THROTTLE_MAX_US ? pause_us : THROTTLE_MAX_US);
+}
+
 /* Sets each job's replies, and the source's offsets before and after the reads. */
 static bool read_round(struct kw_import *import, struct kw_rebuild *jobs, unsigned count,
                        unsigned long long offsets[2]) {
     const struct kw_import_key *first = jobs[0].key;
-    unsigned share = import->job->options->share;
     uint64_t begun_us = kw_clock_us();
     (void)redisAppendCommand(first->from, "INFO replication");
     for (const struct kw_rebuild *job = jobs; job < jobs + count; job++) {
@@ -167,8 +170,7 @@ static bool read_round(struct kw_import *import, struct kw_rebuild *jobs, unsign
     }
     (void)kw_import_take_offset(import, kw_import_source_reply(first));
     offsets[1] = import->end_offset;
-    uint64_t now_us = kw_clock_us(), pause_us = (now_us - begun_us) * (100 - share) / share;
-    import->resume_us = now_us + (pause_us < THROTTLE_MAX_US ? pause_us : THROTTLE_MAX_US);
+    kw_import_charge(import, begun_us);
     return !kw_import_failed(import->job);
 }
 
@@ -213,6 +215,8 @@ static void handle_reply(struct kw_rebuild *job) {
 /* Runs once the target has acknowledged the entire key. */
 static void on_written(struct kw_rebuild *job) {
     struct kw_import_key *key = job->key, *own = tracked(key);
+    if (key->source->has_xdelex && (job->only_groups || job->is_stream))
+        (void)kw_import_set_add(&key->source->streams, key);
     if (job->only_groups) return;
     key->source->copied++;
     kw_import_set_remove(&key->source->rejected, key);
@@ -230,7 +234,7 @@ static void on_written(struct kw_rebuild *job) {
 static bool run_round(struct kw_import *import, struct kw_rebuild *jobs, unsigned count) {
     unsigned long long offsets[2];
     bool more = false;
-    throttle(import);
+    kw_import_throttle(import);
     bool good = read_round(import, jobs, count, offsets) && kw_import_feed_advance(import, offsets[0]);
     for (unsigned i = 0; good && i < count; i++) {
         if (!jobs[i].done) watch(&jobs[i]);
@@ -284,8 +288,8 @@ static bool copy_batch(struct kw_import *import, struct kw_import_key *const *ke
         jobs[i].in_parts = allows_parts && jobs[i].size >= KW_IMPORT_LARGE_BYTES;
         kw_rebuild_start(&jobs[i]);
     }
-    if (jobs[0].size >= KW_IMPORT_LARGE_BYTES && may_continue(import->job)) announce_large_key(&jobs[0]);
-    while (may_continue(import->job) && run_round(import, jobs, count)) show_parts(&jobs[0]);
+    if (jobs[0].size >= KW_IMPORT_LARGE_BYTES && kw_import_may_continue(import->job)) announce_large_key(&jobs[0]);
+    while (kw_import_may_continue(import->job) && run_round(import, jobs, count)) show_parts(&jobs[0]);
     for (struct kw_rebuild *job = jobs; job < jobs + count; job++) {
         if (!job->done && job->only_groups) kw_import_queue(job->key, job->key->is_late);
         if (!job->done && !job->only_groups) requeue(job->key);

@@ -172,18 +172,25 @@ static bool pause_writes(struct kw_import *import) {
 }
 
 /* A transaction that holds locks may have written only some of its keys. */
-static bool settle(struct kw_import_job *job, uint64_t deadline_ms) {
+static bool settle(struct kw_import_job *job, bool (*verify)(struct kw_import_job *job), uint64_t deadline_ms) {
     job->found_locks = kw_import_has_locks(job);
-    return !job->found_locks && catch_up(job, deadline_ms);
+    while (!job->found_locks && catch_up(job, deadline_ms)) {
+        job->deadline_ms = deadline_ms;
+        bool same = verify(job), may_retry = kw_import_may_continue(job);
+        job->deadline_ms = 0;
+        if (same || !may_retry) return same;
+    }
+    return false;
 }
 
 /* Settles twice, because a large value can outlast the pause and let writes in before they are rejected. */
 static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_import_job *job), uint64_t deadline_ms) {
     unsigned changed = 0;
-    if (!settle(job, deadline_ms)) return false;
+    if (!settle(job, kw_import_verify_busy, deadline_ms)) return false;
     if (check != NULL) check(job);
     while (changed < job->count && !kw_import_failed(job)) (void)reject_writes(&job->sources[changed++]);
-    if (!kw_import_failed(job) && settle(job, kw_clock_ms() + SWITCH_MS) && kw_import_confirm(job, CONFIRM_MS))
+    if (!kw_import_failed(job) && settle(job, kw_import_verify_streams, kw_clock_ms() + SWITCH_MS) &&
+        kw_import_confirm(job, CONFIRM_MS))
         return true;
     while (changed > 0) restore_settings(&job->sources[--changed]);
     return false;
@@ -195,9 +202,11 @@ static void report_postponed(const struct kw_import_job *job) {
                          : job->needs_mapping ? "the key families are changing"
                                               : "the destination has not confirmed every write";
     for (unsigned i = 0; i < job->count && !job->found_locks && !job->needs_mapping; i++) {
-        if (job->sources[i].changed.first == NULL) continue;
-        reason = "too much was left to copy, including key ";
-        (void)kw_import_key_format(job->sources[i].changed.first, shown);
+        const struct kw_import_key *key = job->sources[i].changed.first;
+        if (key == NULL) key = job->sources[i].busy.first;
+        if (key == NULL) continue;
+        reason = "too much was left to copy or compare, including key ";
+        (void)kw_import_key_format(key, shown);
     }
     kw_report_progress("The cutover was postponed after pausing writes for %llums, because %s%s.",
                        (unsigned long long)job->paused_ms, reason, shown);
@@ -233,7 +242,7 @@ void kw_import_make_target_writable(struct kw_import_job *job) {
 }
 
 void kw_import_switch_report(const struct kw_import_job *job) {
-    if (!job->switched || job->options->json) return;
+    if (!job->switched) return;
     (void)printf("Writes were paused for %llums.\n", (unsigned long long)job->paused_ms);
     for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         (void)printf("%s is now read-only: writes to all of its databases fail with NOREPLICAS.\n", import->address);

@@ -18,7 +18,7 @@ enum {
 };
 
 /* DUMP types from 22 on are hashes with field TTLs or unknown, except for newer streams and arrays. */
-enum { DUMP_FIRST_FIELD_TTLS = 22, DUMP_STREAM = 26, DUMP_ARRAY = 28 };
+enum { DUMP_OLD_STREAM = 21, DUMP_FIRST_FIELD_TTLS = 22, DUMP_STREAM = 26, DUMP_ARRAY = 28 };
 
 struct kw_rebuild_type {
     const char *name;
@@ -31,16 +31,27 @@ struct kw_rebuild_type {
 
 /* ---- Commands */
 
-void kw_rebuild_read(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format, ...) {
+static void append_command(struct kw_str *out, const char *format, va_list args) {
     char *command = NULL;
+    int len = redisvFormatCommand(&command, format, args);
+    KW_ASSERT(len > 0);
+    kw_str_append(out, command, (size_t)len);
+    redisFreeCommand(command);
+}
+
+void kw_rebuild_format(struct kw_str *out, const char *format, ...) {
     va_list args;
     va_start(args, format);
-    int len = redisvFormatCommand(&command, format, args);
+    append_command(out, format, args);
     va_end(args);
-    KW_ASSERT(len > 0);
+}
+
+void kw_rebuild_read(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format, ...) {
+    va_list args;
     job->reads_twice = job->read.len > 0;
-    kw_str_append(&job->read, command, (size_t)len);
-    redisFreeCommand(command);
+    va_start(args, format);
+    append_command(&job->read, format, args);
+    va_end(args);
     job->handler = handler;
 }
 
@@ -103,6 +114,7 @@ static void on_dump(struct kw_rebuild *job, const redisReply *payload) {
     unsigned type = (unsigned char)payload->str[0];
     struct kw_str out = {0};
     bool is_absolute = key->source->expires_at && ttl_ms > 0;
+    job->is_stream = type == DUMP_OLD_STREAM || type >= DUMP_STREAM;
     job->has_field_ttls = type >= DUMP_FIRST_FIELD_TTLS && (type < DUMP_STREAM || type > DUMP_ARRAY);
     job->has_written = true;
     kw_str_resp_array(&out, is_absolute ? 6 : 5);

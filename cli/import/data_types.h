@@ -31,6 +31,7 @@ struct kw_rebuild {
     bool reads_twice;    /* `read` has two commands. The first reply goes to `saved`, and may be an error. */
     bool in_parts;       /* the value is read with many short commands */
     bool only_groups;    /* the key is tracked, and only the counters of its groups are copied */
+    bool is_stream;      /* or of an unknown type, which may be a newer stream */
     bool has_written;    /* the old copy has been replaced */
     bool has_field_ttls; /* the target may expire fields, so no command can be replayed */
     bool done, spoiled;  /* `spoiled`: it ended because a command could not be replayed on the parts */
@@ -39,6 +40,8 @@ struct kw_rebuild {
 /* Prepares the first read. Set `key`, `size`, `in_parts` and `only_groups`, and leave the rest zero. */
 void kw_rebuild_start(struct kw_rebuild *job);
 
+/* Appends a command in the format of hiredis. */
+void kw_rebuild_format(struct kw_str *out, const char *format, ...);
 /* Appends a command that looks up every `step`th of `elements` in a key, such as HMGET. */
 void kw_rebuild_format_lookup(struct kw_str *out, const char *command, struct kw_arg key, const redisReply *elements,
                               size_t step);

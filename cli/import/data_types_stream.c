@@ -270,6 +270,7 @@ static void on_first_info(struct kw_rebuild *job, const redisReply *info) {
 
 void kw_rebuild_stream_start(struct kw_rebuild *job) {
     KW_ASSERT(job->stream == NULL);
+    job->is_stream = true;
     job->stream = kw_calloc(1, sizeof(*job->stream));
     job->stream->limit = job->in_parts ? 1 : 0;
     read_info(job, on_first_info);

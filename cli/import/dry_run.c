@@ -1,4 +1,4 @@
-/* `keyway-cli import --dry-run`: scans the sources, and prints what an import would copy and what it would need. */
+/* The checks before an import. --dry-run also scans the sources, and prints what an import would copy and need. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -195,6 +195,47 @@ static void print_queues(const struct kw_import_queue *queues, unsigned count) {
         list_add(&list, "%s (%s): about %s%s", each->queue.prefix, kw_queue_library(&each->queue),
                  kw_cli_amount_bytes(size, each->bytes), each->fits ? "" : ", too large to learn");
     list_print(&list, "Job queues. If Keyway learns one, its memory is on one shard instead of spread as shown above");
+}
+
+static void check_memory(struct kw_import_job *job) {
+    char needed[KW_CLI_AMOUNT_SIZE], left[KW_CLI_AMOUNT_SIZE];
+    long long bytes = 0, room = 0;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        redisReply *info = kw_import_ask_source(import, import->source, "INFO memory");
+        bytes += kw_redis_info_number(kw_redis_string(info), "used_memory_dataset");
+        freeReplyObject(info);
+    }
+    redisReply *info = kw_import_ask_target(job, kw_import_control_link(job), "INFO shards");
+    bool is_limited = kw_redis_text(info) != NULL;
+    for (const char *at = kw_redis_string(info); (at = strstr(at, "# Shard ")) != NULL; at++) {
+        long long limit = kw_redis_info_number(at, "maxmemory"), used = kw_redis_info_number(at, "used_memory");
+        is_limited = is_limited && limit > 0;
+        if (limit > used) room += limit - used;
+    }
+    freeReplyObject(info);
+    if (is_limited && bytes > room)
+        kw_report_progress("Warning: the source has about %s of data, but the shards have only %s free. The import "
+                           "stops if one fills up. Raise their 'maxmemory'; --dry-run shows what each needs.",
+                           kw_cli_amount_bytes(needed, (unsigned long long)bytes),
+                           kw_cli_amount_bytes(left, (unsigned long long)room));
+}
+
+void kw_import_check(struct kw_import_job *job) {
+    char size[KW_CLI_AMOUNT_SIZE];
+    if (job->options->all_databases) check_memory(job);
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        redisReply *reply = kw_import_ask_source(import, import->source, "CONFIG GET repl-backlog-size");
+        unsigned long long bytes = strtoull(kw_redis_string(kw_redis_at(reply, 1)), NULL, 10);
+        if (kw_redis_is(reply, REDIS_REPLY_ERROR))
+            kw_report_progress("Warning: %s rejects CONFIG, so the import cannot make it read-only. Allow that "
+                               "command, or cut over manually.",
+                               import->address);
+        else if (bytes > 0 && bytes >> 20 < KW_IMPORT_BACKLOG_MB)
+            kw_report_progress("An interrupted import can resume only until %s has received %s of writes. To allow "
+                               "more, run `CONFIG SET repl-backlog-size %dmb` there.",
+                               import->address, kw_cli_amount_bytes(size, bytes), KW_IMPORT_BACKLOG_MB);
+        freeReplyObject(reply);
+    }
 }
 
 int kw_import_preview(struct kw_import_job *job) {

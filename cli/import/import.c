@@ -6,6 +6,7 @@
 
 #include "cli/command/command.h"
 #include "cli/connect/redis_node.h"
+#include "cli/export/export.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
 #include "cluster/nodes/server_module.h"
@@ -14,7 +15,7 @@ enum { TIMEOUT_MS = 30000, NAME_SIZE = 512 };
 enum { COPY = 1, VERIFY = 2 }; /* actions */
 
 static unsigned only_database = UINT_MAX, into = UINT_MAX;
-static bool is_cluster, switches, dry_run;
+static bool is_cluster, dry_run;
 static struct kw_import_options options = {.noun = "import", .share = KW_IMPORT_DEFAULT_SHARE};
 
 /* ---- Names */
@@ -38,7 +39,7 @@ static bool to_source(unsigned *database, struct kw_arg name, struct kw_str *out
 static void check_other_databases(struct kw_import_job *job) {
     for (unsigned i = 0; i < job->count; i++) {
         unsigned highest, others = kw_import_read_databases(&job->sources[i], &highest);
-        if (options.all_databases || kw_cli.force) continue;
+        if (options.all_databases || kw_cli.force || job->request.force) continue;
         if (options.database < KW_DATABASES_MAX) others &= ~(1U << options.database);
         if (others == 0 && (highest < KW_DATABASES_MAX || highest == options.database)) continue;
         kw_import_fail(job,
@@ -71,9 +72,29 @@ static bool is_standalone(const char *address) {
     return known && kind == KW_CLI_REDIS_SINGLE;
 }
 
+static void prepare(struct kw_import_job *job) {
+    if (!job->resumed) kw_import_check(job);
+    kw_import_learn_queues(job);
+}
+
+/* Copying back makes the old server writable, so only the operator knows when that is safe. */
+static int offer_way_back(struct kw_cli_context *cli, bool prompts) {
+    const char *old = cli->args[0];
+    if (is_cluster || !options.all_databases || cli->json) return KW_EXIT_OK;
+    kw_report_progress("To be able to go back without losing writes, copy Keyway's data to %s. That overwrites it and "
+                       "makes it writable, so move all applications first.",
+                       old);
+    kw_report_progress("%s: keyway-cli export %s --proxy %s --reverse",
+                       prompts ? "Then type 'reverse' and press Enter, or press Ctrl-C and run this later" : "Then run",
+                       old, options.target);
+    if (!prompts || !kw_import_await_word("reverse")) return KW_EXIT_OK;
+    kw_report_progress("The import is complete. Keyway is now the source, and another cutover goes back to %s.", old);
+    return kw_cli_export_reverse(cli, &options.source_login, options.share);
+}
+
 static int run_job(struct kw_import_job *job) {
     unsigned long long keys = 0;
-    if (switches && !dry_run) check_other_databases(job);
+    if (options.switches && !dry_run) check_other_databases(job);
     if (!options.all_databases) (void)kw_import_target_link(job, into);
     if (options.inspect != NULL) return dry_run ? kw_import_preview(job) : kw_import_verify(job);
     kw_import_job_run(job);
@@ -114,15 +135,18 @@ static int run_import(struct kw_cli_context *cli) {
     options.target_is_proxy = true;
     options.not_empty_hint = "Otherwise, choose an empty database with --db and --into.";
     if (dry_run) options.inspect = kw_import_preview_page;
-    options.prepare = kw_import_learn_queues;
+    options.prepare = prepare;
     options.to_target = to_target;
     options.to_source = to_source;
-    options.cut_over = switches ? cut_over : NULL;
+    options.cut_over = cut_over;
     options.json = cli->json;
-    int code = kw_import_job_open(&job, &options, topology, cli->args[0]) ? run_job(&job) : KW_EXIT_FAILED;
+    int code = KW_EXIT_FAILED;
+    if ((dry_run || !kw_import_delegate(&options, &code)) && kw_import_job_open(&job, &options, topology, cli->args[0]))
+        code = run_job(&job);
+    bool switched = code == KW_EXIT_OK && (job.switched || (options.switches && !dry_run)), prompts = job.is_prompting;
     kw_import_job_close(&job);
     kw_topology_unref(topology);
-    return code;
+    return switched ? offer_way_back(cli, prompts) : code;
 }
 
 static int run_verify(struct kw_cli_context *cli) {
@@ -153,8 +177,8 @@ static const struct kw_cli_option options_table[] = {
     {"into", "N", "Write database 0, or the one in --db, to this database (default: the same number)", .number = &into,
      .max = KW_DATABASES_MAX - 1},
     {"cluster", NULL, "Import the entire Redis Cluster that SOURCE belongs to", .flag = &is_cluster},
-    {"switch", NULL, "Once in sync, pause writes, copy the last changes and make the source read-only",
-     .flag = &switches, .actions = COPY},
+    {"switch", NULL, "Once verified, pause writes, copy the last changes and make the source read-only",
+     .flag = &options.switches, .actions = COPY},
     {"dry-run", NULL, "Show what would be copied and how much memory it needs, without changing anything",
      .flag = &dry_run, .actions = COPY},
     {"force", NULL,
@@ -164,6 +188,7 @@ static const struct kw_cli_option options_table[] = {
     {"skip-offline", NULL,
      "Do not wait for a replica that is offline, or for an unreachable proxy that an interrupted run has used",
      .flag = &options.skips_offline},
+    {"skip-verify", NULL, "Cut over without comparing both sides", .flag = &options.skips_verify, .actions = COPY},
     {"share", "PERCENT", "Use at most this percentage of the source's time (default: 30)", .number = &options.share,
      .min = 1, .max = 100},
     {"state", "FILE", "Save progress to FILE (default: keyway-import-SOURCE[-DB] in the current directory)",

@@ -1,6 +1,7 @@
 /*
  * Runs a job. The sources advance through their phases (phases.c) round-robin, one page at a time,
- * until the job can cut over. A job that stops earlier can be resumed (checkpoint.c).
+ * until the copy is verified and the operator asks for the cutover. A job that stops earlier can be resumed
+ * (checkpoint.c).
  */
 #include <unistd.h>
 
@@ -41,6 +42,8 @@ static bool update_mapping(struct kw_import_job *job) {
 static void restart_if_needed(struct kw_import_job *job) {
     if (!job->needs_rescan || kw_import_failed(job)) return;
     job->needs_rescan = false;
+    job->verification.verdict = KW_IMPORT_UNVERIFIED;
+    job->is_ready = job->is_prompting = false;
     job->needs_mapping = job->options->reload_mapping != NULL;
     kw_import_set_clear(&job->tracked);
     close_target(job);
@@ -56,7 +59,7 @@ static bool is_in_sync(struct kw_import_job *job) {
 
 static bool has_little_left(const struct kw_import_job *job) {
     for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        if (import->phase != KW_IMPORT_FOLLOW || import->changed.table.count > KW_IMPORT_PAGE) return false;
+        if (kw_import_phase_scans(import->phase) || import->changed.table.count > KW_IMPORT_PAGE) return false;
     }
     return true;
 }
@@ -74,7 +77,7 @@ static void run_round(struct kw_import_job *job) {
     restart_if_needed(job);
     for (struct kw_import *import = job->sources; import < job->sources + job->count && is_running(job); import++) {
         kw_import_copy_changes(import);
-        if (import->phase != KW_IMPORT_FOLLOW && is_running(job)) kw_import_scan(import);
+        if (kw_import_phase_scans(import->phase) && is_running(job)) kw_import_scan(import);
     }
 }
 
@@ -90,6 +93,8 @@ static void tick(struct kw_import_job *job) {
 /* Clients are paused only while the replicas respond and the streams can be applied in a moment. */
 static bool is_ready_for_cutover(struct kw_import_job *job) {
     if (!kw_import_confirm(job, CONFIRM_MS)) return false;
+    (void)kw_import_verify_busy(job);
+    (void)kw_import_verify_streams(job);
     kw_import_queue_postponed(job);
     for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
     uint64_t begun_ms = kw_clock_ms();
@@ -170,11 +175,65 @@ static bool finish(struct kw_import_job *job) {
     return is_in_sync(job) && kw_import_check_slots(job) && kw_import_confirm(job, CONFIRM_MS);
 }
 
+/* Each request gets a new verdict, because a client may have written to the target while the job was waiting. */
+static void poll_requests(struct kw_import_job *job) {
+    if (!kw_import_requests_poll(job) || job->request.skips_verify) return;
+    struct kw_import_verification *all = &job->verification;
+    if (job->request.action == KW_IMPORT_VERIFY || all->verdict != KW_IMPORT_VERIFYING || !all->repairs)
+        all->verdict = KW_IMPORT_UNVERIFIED;
+    job->is_ready = false;
+}
+
+/* Advances the verification of a job that is in sync. Returns true if it allows a cutover. */
+static bool verify(struct kw_import_job *job) {
+    const struct kw_import_verification *all = &job->verification;
+    bool is_requested = job->request.action == KW_IMPORT_VERIFY;
+    if (!is_requested && (job->options->skips_verify || job->request.skips_verify)) {
+        for (unsigned i = 0; i < job->count; i++) job->sources[i].phase = KW_IMPORT_FOLLOW;
+        if (all->verdict != KW_IMPORT_EQUAL) job->verification.verdict = KW_IMPORT_UNVERIFIED;
+        return true;
+    }
+    if (all->verdict == KW_IMPORT_UNVERIFIED) kw_import_verify_begin(job, !is_requested);
+    if (all->verdict == KW_IMPORT_VERIFYING) {
+        if (!kw_import_verify_step(job)) return false;
+        kw_import_clear_progress(job);
+        if (!job->options->json) (void)kw_import_verify_report(job, false);
+    }
+    if (is_requested && (all->verdict == KW_IMPORT_DIFFERENT || kw_import_is_replicated(job, CONFIRM_MS)))
+        kw_import_respond(job, kw_import_verify_report);
+    return all->verdict == KW_IMPORT_EQUAL;
+}
+
+/* Takes the next step of a job that is in sync. Returns how many milliseconds to wait before another one. */
+static unsigned advance(struct kw_import_job *job) {
+    if (job->options->no_follow && !job->options->switches) {
+        job->complete = finish(job);
+        return POLL_MS;
+    }
+    bool was_ready = job->is_ready;
+    job->is_ready = verify(job);
+    if (!job->is_ready) return 0;
+    if (job->request.action != KW_IMPORT_SWITCH) {
+        if (!was_ready) kw_import_prompt(job);
+        return 0;
+    }
+    if (!is_ready_for_cutover(job)) return POLL_MS;
+    poll_requests(job); /* the operator may have canceled it since */
+    if (job->request.action != KW_IMPORT_SWITCH || !job->is_ready) return 0;
+    kw_import_clear_progress(job);
+    job->complete = job->switched = job->options->cut_over(job);
+    return job->needs_mapping ? POLL_MS : CUTOVER_RETRY_MS;
+}
+
 void kw_import_job_run(struct kw_import_job *job) {
     KW_ASSERT(job->options->inspect == NULL && !job->started);
     const struct kw_import_options *options = job->options;
     uint64_t tick_ms = 0, retry_at_ms = 0;
     kw_cli_screen_catch_signals();
+    if (options->switches)
+        job->request.action = KW_IMPORT_SWITCH;
+    else if (!options->no_follow)
+        kw_import_requests_open(job);
     begin(job);
     while (is_running(job) && !job->complete) {
         run_round(job);
@@ -182,20 +241,15 @@ void kw_import_job_run(struct kw_import_job *job) {
             tick(job);
             tick_ms = kw_clock_ms();
         }
+        poll_requests(job);
         kw_import_show_progress(job);
         if (!is_running(job) || !is_in_sync(job)) continue;
         if (has_rejected_keys(job)) break;
         if (kw_clock_ms() < retry_at_ms) continue;
-        retry_at_ms = kw_clock_ms() + POLL_MS;
-        if (options->cut_over == NULL) {
-            job->complete = options->no_follow && finish(job);
-        } else if (is_ready_for_cutover(job)) {
-            kw_import_clear_progress(job);
-            job->complete = job->switched = options->cut_over(job);
-            retry_at_ms = kw_clock_ms() + (job->needs_mapping ? POLL_MS : CUTOVER_RETRY_MS);
-        }
+        unsigned wait_ms = advance(job);
+        retry_at_ms = kw_clock_ms() + wait_ms;
     }
-    bool was_following = options->cut_over == NULL && !options->no_follow && !kw_import_failed(job);
+    bool was_following = job->request.action != KW_IMPORT_SWITCH && !options->no_follow && !kw_import_failed(job);
     if (was_following) job->complete = update_mapping(job) && finish(job);
     kw_import_clear_progress(job);
     restart_if_needed(job);
@@ -209,7 +263,7 @@ void kw_import_job_run(struct kw_import_job *job) {
 }
 
 bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last) {
-    KW_ASSERT(job->options->inspect != NULL && last < KW_IMPORT_FOLLOW);
+    KW_ASSERT(job->options->inspect != NULL && kw_import_phase_scans(last));
     unsigned share = job->options->share;
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         while (import->phase <= last && !kw_import_failed(job)) {
@@ -274,6 +328,8 @@ void kw_import_job_close(struct kw_import_job *job) {
     kw_import_set_clear(&job->tracked);
     kw_free(job->sources);
     kw_free(job->owners);
+    kw_import_requests_close();
+    kw_str_deinit(&job->verification.findings);
     kw_str_deinit(&job->checkpoint);
     kw_str_deinit(&job->scratch);
     kw_str_deinit(&job->current_name);

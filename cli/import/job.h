@@ -37,6 +37,14 @@ enum kw_import_copy_state {
     KW_IMPORT_EXACT,
 };
 
+/* Why a mismatch between a key and its copy may not be a difference. A later value overrides an earlier one. */
+enum kw_import_doubt {
+    KW_IMPORT_CERTAIN,
+    KW_IMPORT_CHANGING,    /* it changed or expired while it was read, or is queued */
+    KW_IMPORT_UNAVAILABLE, /* a read failed temporarily */
+    KW_IMPORT_REDIRECTED,  /* it is on another source */
+};
+
 /* A key to copy, track or compare. */
 struct kw_import_key {
     struct kw_table_node node; /* in kw_import_set.table */
@@ -56,6 +64,12 @@ struct kw_import_key {
     enum kw_import_copy_state state;
     size_t size; /* bytes: its memory usage when it was copied, plus the commands since */
 
+    /* For a key that is being compared. */
+    const char *mismatch; /* static; the result of the last comparison, or NULL if both sides were equal */
+    enum kw_import_doubt doubt;
+    uint8_t mismatches, changes; /* comparisons that ended as KW_IMPORT_CERTAIN and as KW_IMPORT_CHANGING */
+    uint64_t recheck_ms;
+
     const char *name, *copy; /* the names on the source and on the target; both point into `bytes` */
     size_t len, copy_len;
     char bytes[]; /* the low byte of `database` and `name`, which identify the key; then `copy` */
@@ -67,12 +81,23 @@ struct kw_import_set {
     struct kw_import_key *first, *last; /* owned */
 };
 
-/* The phases of a source, in order. The first two scan keys page by page. */
+/* The phases of a source, in order. Changes are copied in all of them. */
 enum kw_import_phase {
-    KW_IMPORT_COPY,   /* copies every key of the source */
-    KW_IMPORT_SWEEP,  /* deletes copies of keys that no longer exist */
-    KW_IMPORT_FOLLOW, /* copies only changes */
+    KW_IMPORT_COPY,          /* copies every key of the source */
+    KW_IMPORT_SWEEP,         /* deletes copies of keys that no longer exist */
+    KW_IMPORT_FOLLOW,        /* copies only changes */
+    KW_IMPORT_COMPARE,       /* compares every key of the source */
+    KW_IMPORT_COMPARE_SWEEP, /* looks for keys that only the target has */
+    KW_IMPORT_COMPARED,
 };
+
+static inline bool kw_import_phase_scans(enum kw_import_phase phase) {
+    return phase != KW_IMPORT_FOLLOW && phase != KW_IMPORT_COMPARED;
+}
+
+static inline bool kw_import_phase_sweeps(enum kw_import_phase phase) {
+    return phase == KW_IMPORT_SWEEP || phase == KW_IMPORT_COMPARE_SWEEP;
+}
 
 struct kw_import_job;
 
@@ -106,9 +131,12 @@ struct kw_import_options {
     void (*inspect)(struct kw_import_key *const *keys, unsigned count);
     /* Optional. Runs before the first write, once the state is saved. */
     void (*prepare)(struct kw_import_job *job);
-    /* Optional. Runs once the job is in sync, and again every 10 seconds until it returns true or fails the job. */
+    /* Runs once the copy is verified and the operator agrees, and every 10 seconds until it succeeds or fails the job.
+     */
     bool (*cut_over)(struct kw_import_job *job);
-    bool no_follow; /* without `cut_over`: stop once the job is in sync */
+    bool switches;     /* the operator has agreed in advance */
+    bool no_follow;    /* without `switches`: stop once the job is in sync */
+    bool skips_verify; /* cut over without a comparison */
 
     const char *state; /* path of the state file; NULL saves no progress */
     const char *scope; /* one word that identifies the mapping; a state file with another one is ignored */
@@ -125,6 +153,7 @@ struct kw_import {
     redisContext *feed;                    /* owned; the replication stream, or NULL while disconnected */
     bool expires_at;                       /* the source supports PEXPIRETIME (Redis 7) */
     bool has_field_ttls;                   /* the source supports HPEXPIRETIME */
+    bool has_xdelex;                       /* it can remove pending entries without replicating that */
     bool formats_differ;                   /* the target has rejected the source's DUMP format */
 
     bool is_primary;
@@ -145,6 +174,9 @@ struct kw_import {
     struct kw_import_set changed;   /* queued for copying. For a tracked key, only its groups' counters are copied. */
     struct kw_import_set rejected;  /* their latest copy failed permanently, so they are missing from the target */
     struct kw_import_set postponed; /* streams whose copies lack records of XADD IDMPAUTO */
+    struct kw_import_set suspects;  /* they did not match their copies, and will be compared again */
+    struct kw_import_set busy;      /* they changed during every comparison, so the cutover compares them */
+    struct kw_import_set streams;   /* with `has_xdelex`: those that may have consumer groups */
     uint64_t functions;             /* hash of the libraries that were last copied, or 0 */
     long long min_replicas;         /* the source's 'min-replicas-to-write' when the cutover began */
     bool lag_was_zero;              /* likewise, its 'min-replicas-max-lag' was 0 */
@@ -194,6 +226,24 @@ struct kw_import_writers {
     long long ids[KW_DATABASES_MAX]; /* client IDs by database, or 0 */
 };
 
+enum kw_import_verdict { KW_IMPORT_UNVERIFIED, KW_IMPORT_VERIFYING, KW_IMPORT_EQUAL, KW_IMPORT_DIFFERENT };
+
+struct kw_import_verification {
+    enum kw_import_verdict verdict;
+    bool repairs; /* keys that differ are copied again instead of counted */
+    uint64_t begun_ms, took_ms;
+    unsigned long long different;
+    struct kw_str findings; /* a line for each of the first differences */
+};
+
+enum kw_import_action { KW_IMPORT_NO_ACTION, KW_IMPORT_VERIFY, KW_IMPORT_SWITCH };
+
+/* What the operator has asked of a running job. Another process sends these bytes. */
+struct kw_import_request {
+    uint8_t action; /* enum kw_import_action */
+    uint8_t json, force, skips_offline, skips_verify;
+};
+
 struct kw_import_job {
     const struct kw_import_options *options; /* borrowed */
     struct kw_import *sources;               /* owned */
@@ -211,6 +261,10 @@ struct kw_import_job {
     size_t tracked_kept; /* how many of them were too large to drop when the set was last full */
     struct kw_import_pipeline pipeline;
     struct kw_import_progress progress;
+    struct kw_import_verification verification;
+    struct kw_import_request request;
+    bool is_ready;            /* only the operator's request is missing for a cutover */
+    bool is_prompting;        /* the operator may be typing, so the terminal shows no counts */
     struct kw_str checkpoint; /* the lines of the state file after its header */
     struct kw_str scratch, current_name;
     FILE *lock;        /* owned; keeps another process from using the state file */
@@ -220,11 +274,12 @@ struct kw_import_job {
     bool complete;     /* the target and its replicas have every write that preceded the end of the last phase */
     bool in_doubt;     /* a write that got no reply from its node may still run, so no key may be copied */
     bool switched;
-    bool needs_mapping;   /* the sources' key families may have changed since `reload_mapping` last succeeded */
-    bool found_locks;     /* the last cutover was postponed because of a cross-slot transaction */
-    uint64_t deadline_ms; /* while clients are paused: when to stop copying. Otherwise 0. */
-    uint64_t paused_ms;   /* how long the last cutover paused clients */
-    char error[768];      /* fatal error, or "" */
+    bool needs_mapping;      /* the sources' key families may have changed since `reload_mapping` last succeeded */
+    bool found_locks;        /* the last cutover was postponed because of a cross-slot transaction */
+    uint64_t deadline_ms;    /* while clients are paused: when to stop copying. Otherwise 0. */
+    uint64_t paused_ms;      /* how long the last cutover paused clients */
+    unsigned long long keys; /* for the final report */
+    char error[768];         /* fatal error, or "" */
 };
 
 /* ---- Jobs (job.c) */
@@ -253,7 +308,41 @@ void kw_import_show_progress(struct kw_import_job *job);
 void kw_import_show_status(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
 void kw_import_clear_progress(const struct kw_import_job *job);
 /* Reports the outcome of an import or export of `keys` keys. Returns an enum kw_exit. */
-int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys);
+int kw_import_job_report(struct kw_import_job *job, unsigned long long keys);
+
+/* ---- The operator's requests (requests.c). A process has one running job at a time. */
+
+/* Passes a verification or cutover to the same job in another process. Returns false if that is not running. */
+bool kw_import_delegate(const struct kw_import_options *options, int *exit_code);
+void kw_import_requests_open(const struct kw_import_job *job);
+void kw_import_requests_close(void);
+/* Updates the job's `request` from the terminal and from other processes. Returns true if there is a new one. */
+bool kw_import_requests_poll(struct kw_import_job *job);
+/* Tells the operator how to cut over. */
+void kw_import_prompt(struct kw_import_job *job);
+/* If another process made the request, sends it what `report` prints and returns, and clears the request. */
+void kw_import_respond(struct kw_import_job *job, int (*report)(const struct kw_import_job *job, bool json));
+/* Waits until the operator types `word`. Returns false after Ctrl-C, or without a terminal. */
+bool kw_import_await_word(const char *word);
+
+/* ---- Comparing (compare.c). These set `mismatch` and `doubt` of keys that have the same `from`. */
+
+typedef void kw_import_compare_fn(struct kw_import_key *const *keys, unsigned count);
+kw_import_compare_fn kw_import_compare;
+/* Compares only the numbers of pending entries. Adds the equal keys that have consumer groups to `streams`. */
+kw_import_compare_fn kw_import_compare_pending;
+
+/* ---- Verifying a running job (verify.c) */
+
+/* Starts the phases that compare. All sources must have reached KW_IMPORT_FOLLOW. */
+void kw_import_verify_begin(struct kw_import_job *job, bool repairs);
+/* Compares suspects again. Returns true once it has set the verdict. */
+bool kw_import_verify_step(struct kw_import_job *job);
+/* Prints the verdict. Returns an enum kw_exit. */
+int kw_import_verify_report(const struct kw_import_job *job, bool json);
+/* These compare `busy` and `streams`, and queue keys that differ. They return true if all are equal. */
+bool kw_import_verify_busy(struct kw_import_job *job);
+bool kw_import_verify_streams(struct kw_import_job *job);
 
 /* ---- Jobs that write nothing (verify.c, dry_run.c). The second of each pair returns an enum kw_exit. */
 
@@ -262,6 +351,8 @@ void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count);
 int kw_import_verify(struct kw_import_job *job);
 void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count);
 int kw_import_preview(struct kw_import_job *job);
+/* Runs the checks that need no scan, and prints a warning for each problem. */
+void kw_import_check(struct kw_import_job *job);
 
 /* ---- Job queues (job_queues.c) */
 
@@ -368,9 +459,10 @@ void kw_import_remap(struct kw_import_job *job, unsigned long long mapping);
 /* Connects to the source. Returns false after reporting an error, or failing the job. */
 bool kw_import_open(struct kw_import *import);
 void kw_import_close(struct kw_import *import);
+void kw_import_phase_begin(struct kw_import *import, enum kw_import_phase phase);
 /* Starts all phases again. */
 void kw_import_restart(struct kw_import *import);
-/* Processes one page of the current phase, which must not be KW_IMPORT_FOLLOW. */
+/* Processes one page of the current phase, which must be one that scans. */
 void kw_import_scan(struct kw_import *import);
 /* Copies a page of `changed`. */
 void kw_import_copy_changes(struct kw_import *import);
@@ -396,6 +488,15 @@ bool kw_import_read_offset(struct kw_import *import); /* sends that command firs
 void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc);
 
 /* ---- Copying (copy_keys.c) */
+
+/* Returns true for an error that a retry can fix, such as one caused by a failover, slot migration or slow script. */
+bool kw_import_is_transient(const char *error);
+/* Returns false if the job must not start another read. */
+bool kw_import_may_continue(const struct kw_import_job *job);
+/* Applies the streams until --share allows a read. The limit is lifted while clients are paused or changes pile up. */
+void kw_import_throttle(struct kw_import *import);
+/* Counts a read that has just finished toward --share. */
+void kw_import_charge(struct kw_import *import, uint64_t begun_us);
 
 /* Copies up to KW_IMPORT_PAGE borrowed keys and tracks them. Queues those that fail temporarily. */
 void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count);

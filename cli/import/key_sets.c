@@ -194,6 +194,10 @@ static void remap_set(struct kw_import_set *set) {
                 struct kw_import_key *rejected = kw_import_set_add(&renamed->source->rejected, renamed);
                 if (rejected->reason == NULL) rejected->reason = kw_strdup(key->reason);
             }
+            if (set == &key->source->suspects || set == &key->source->busy)
+                kw_import_set_add(set == &key->source->busy ? &renamed->source->busy : &renamed->source->suspects,
+                                  renamed)
+                    ->mismatch = key->mismatch;
             kw_import_set_remove(set, key);
         }
         kw_import_key_free(renamed);
@@ -212,5 +216,8 @@ void kw_import_remap(struct kw_import_job *job, unsigned long long mapping) {
         remap_set(&job->sources[i].changed);
         remap_set(&job->sources[i].rejected);
         remap_set(&job->sources[i].postponed);
+        remap_set(&job->sources[i].suspects);
+        remap_set(&job->sources[i].busy);
+        remap_set(&job->sources[i].streams);
     }
 }

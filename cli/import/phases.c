@@ -1,4 +1,4 @@
-/* Runs the phases for one source: copy every key, then remove the copies of deleted keys. job.c drives all sources. */
+/* Runs the phases for one source: copy every key, remove the copies of deleted keys, and compare. job.c drives them. */
 #include "cli/import/job.h"
 
 #include <stdio.h>
@@ -10,15 +10,21 @@
 
 /* ---- Connections */
 
-/* If the source denies COMMAND, the keys of unknown commands are looked up one command at a time. */
+/* A server that has the command rejects this call for its arguments. */
+static bool has_command(struct kw_import *import, const char *name) {
+    redisReply *reply = kw_import_ask_source(import, import->source, "%s", name);
+    bool found = kw_redis_is(reply, REDIS_REPLY_ERROR) && strstr(reply->str, "unknown command") == NULL;
+    freeReplyObject(reply);
+    return found;
+}
+
+/* If the source denies COMMAND, each unknown command causes a rescan. */
 static void learn_commands(struct kw_import *import) {
     redisReply *reply = kw_import_ask_source(import, import->source, "COMMAND");
     if (reply != NULL) (void)kw_command_learn_reply(reply);
     freeReplyObject(reply);
-    /* A server that has the command rejects this call for its arguments. */
-    reply = kw_import_ask_source(import, import->source, "HPEXPIRETIME");
-    import->has_field_ttls = kw_redis_is(reply, REDIS_REPLY_ERROR) && strstr(reply->str, "unknown command") == NULL;
-    freeReplyObject(reply);
+    import->has_field_ttls = has_command(import, "HPEXPIRETIME");
+    import->has_xdelex = has_command(import, "XDELEX");
 }
 
 bool kw_import_open(struct kw_import *import) {
@@ -42,6 +48,9 @@ static void clear_keys(struct kw_import *import) {
     kw_import_set_clear(&import->changed);
     kw_import_set_clear(&import->rejected);
     kw_import_set_clear(&import->postponed);
+    kw_import_set_clear(&import->suspects);
+    kw_import_set_clear(&import->busy);
+    kw_import_set_clear(&import->streams);
 }
 
 void kw_import_close(struct kw_import *import) {
@@ -52,17 +61,17 @@ void kw_import_close(struct kw_import *import) {
 
 /* ---- Phases */
 
-static void phase_begin(struct kw_import *import, enum kw_import_phase phase) {
+void kw_import_phase_begin(struct kw_import *import, enum kw_import_phase phase) {
     import->phase = phase;
     import->seen = 0;
-    import->has_target_offset = false;
+    if (phase <= KW_IMPORT_FOLLOW) import->has_target_offset = false;
     import->scanned = 0;
     (void)snprintf(import->cursor, sizeof(import->cursor), "0");
     kw_import_refresh_databases(import);
 }
 
 void kw_import_restart(struct kw_import *import) {
-    phase_begin(import, KW_IMPORT_COPY);
+    kw_import_phase_begin(import, KW_IMPORT_COPY);
     import->functions = 0;
     clear_keys(import);
 }
@@ -70,17 +79,17 @@ void kw_import_restart(struct kw_import *import) {
 /* Returns the bit mask of the databases that the phase scans. The first source sweeps a shared target for all. */
 static unsigned databases_to_scan(const struct kw_import *import) {
     const struct kw_import_job *job = import->job;
-    if (import->phase != KW_IMPORT_SWEEP) return job->options->all_databases ? job->claimed : 1;
+    if (!kw_import_phase_sweeps(import->phase)) return job->options->all_databases ? job->claimed : 1;
     return import == job->sources ? job->claimed : 0;
 }
 
 static unsigned scanned_database(const struct kw_import *import) {
     const struct kw_import_options *options = import->job->options;
-    return import->phase == KW_IMPORT_SWEEP || options->all_databases ? import->scanned : options->database;
+    return kw_import_phase_sweeps(import->phase) || options->all_databases ? import->scanned : options->database;
 }
 
-/* Queues the keys that their sources may no longer have. Copying such a key deletes its copy. */
-static void sweep(const struct kw_import_job *job, struct kw_import_key *const *keys, unsigned count) {
+/* Queues or compares the keys that their sources may no longer have. Copying such a key deletes its copy. */
+static void sweep(const struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
     KW_ASSERT(count <= KW_IMPORT_PAGE);
     struct kw_import_key *missing[KW_IMPORT_PAGE];
     unsigned found = 0;
@@ -91,14 +100,15 @@ static void sweep(const struct kw_import_job *job, struct kw_import_key *const *
         if (kw_redis_int(reply, 0) == 0) missing[found++] = keys[i];
         freeReplyObject(reply);
     }
-    if (job->options->inspect != NULL) job->options->inspect(missing, found);
-    for (unsigned i = 0; job->options->inspect == NULL && i < found; i++) kw_import_invalidate(missing[i], false);
+    if (import->phase == KW_IMPORT_COMPARE_SWEEP) kw_import_verify_page(missing, found);
+    for (unsigned i = 0; import->phase == KW_IMPORT_SWEEP && i < found; i++) kw_import_invalidate(missing[i], false);
 }
 
 /* Returns the original of a key on the target. Deletes a copy whose name the mapping no longer allows. */
-static struct kw_import_key *find_original(struct kw_import_job *job, unsigned database, struct kw_arg copy) {
+static struct kw_import_key *find_original(struct kw_import *import, unsigned database, struct kw_arg copy) {
+    struct kw_import_job *job = import->job;
     struct kw_import_key *key = kw_import_key_of_copy(job, database, copy);
-    if (key == NULL && job->options->inspect == NULL &&
+    if (key == NULL && import->phase == KW_IMPORT_SWEEP &&
         !job->options->to_source(&(unsigned){database}, copy, &job->scratch)) {
         redisReply *reply = kw_import_ask_target(job, job->targets[database], "UNLINK %b", copy.data, copy.len);
         if (kw_redis_is(reply, REDIS_REPLY_ERROR))
@@ -118,9 +128,9 @@ static void process_page(struct kw_import *import, redisReply *const *names, siz
         struct kw_arg name = {names[i]->str, names[i]->len};
         struct kw_import_key *key = NULL;
         if (names[i]->type != REDIS_REPLY_STRING) continue;
-        if (import->phase == KW_IMPORT_SWEEP)
-            key = find_original(job, database, name);
-        else if (kw_import_find_tracked(import, database, name) == NULL)
+        if (kw_import_phase_sweeps(import->phase))
+            key = find_original(import, database, name);
+        else if (import->phase == KW_IMPORT_COMPARE || kw_import_find_tracked(import, database, name) == NULL)
             key = kw_import_key_new(import, database, name);
         if (key != NULL && import->phase == KW_IMPORT_COPY && job->options->inspect == NULL &&
             !kw_import_key_is(key, name))
@@ -130,8 +140,10 @@ static void process_page(struct kw_import *import, redisReply *const *names, siz
         kw_import_key_free(key);
     }
     unsigned count = kw_import_set_take(&page, keys);
-    if (import->phase == KW_IMPORT_SWEEP)
-        sweep(job, keys, count);
+    if (kw_import_phase_sweeps(import->phase))
+        sweep(import, keys, count);
+    else if (import->phase == KW_IMPORT_COMPARE)
+        kw_import_verify_page(keys, count);
     else if (job->options->inspect != NULL)
         job->options->inspect(keys, count);
     else
@@ -144,7 +156,7 @@ static void process_page(struct kw_import *import, redisReply *const *names, siz
 static void scan_page(struct kw_import *import) {
     static const char scan[] = "SCAN %s COUNT %d";
     struct kw_import_job *job = import->job;
-    bool sweeps = import->phase == KW_IMPORT_SWEEP;
+    bool sweeps = kw_import_phase_sweeps(import->phase);
     redisContext *link =
         sweeps ? kw_import_target_link(job, import->scanned) : kw_import_source_link(import, scanned_database(import));
     redisReply *reply = sweeps ? kw_import_ask_target(job, link, scan, import->cursor, KW_IMPORT_PAGE)
@@ -163,13 +175,13 @@ static void scan_page(struct kw_import *import) {
 }
 
 void kw_import_scan(struct kw_import *import) {
-    KW_ASSERT(import->phase != KW_IMPORT_FOLLOW);
+    KW_ASSERT(kw_import_phase_scans(import->phase));
     unsigned left = databases_to_scan(import) >> import->scanned;
     for (; left != 0 && (left & 1) == 0; left >>= 1) import->scanned++;
     if (left != 0)
         scan_page(import);
     else
-        phase_begin(import, import->phase + 1);
+        kw_import_phase_begin(import, import->phase + 1);
 }
 
 /* ---- Changes */
@@ -188,7 +200,7 @@ void kw_import_copy_changes(struct kw_import *import) {
 }
 
 bool kw_import_is_in_sync(struct kw_import *import) {
-    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL) return false;
+    if (import->phase < KW_IMPORT_FOLLOW || import->feed == NULL) return false;
     if (!import->has_target_offset) {
         import->has_target_offset = kw_import_read_offset(import);
         import->target_offset = import->end_offset;

@@ -16,7 +16,7 @@ struct totals {
 };
 
 static struct totals sum(const struct kw_import_job *job) {
-    struct totals all = {.phase = KW_IMPORT_FOLLOW};
+    struct totals all = {.phase = KW_IMPORT_COMPARED};
     for (unsigned i = 0; i < job->count; i++) {
         if (job->sources[i].phase < all.phase) all.phase = job->sources[i].phase;
     }
@@ -38,19 +38,22 @@ static void print_counts(struct kw_import_job *job) {
     struct totals all = sum(job);
     char lag[KW_CLI_AMOUNT_SIZE];
     bool copies = job->options->inspect == NULL;
-    const char *label = all.phase == KW_IMPORT_SWEEP ? "Checking for deleted keys" : copies ? "Copying" : "Reading";
+    const char *label = kw_import_phase_sweeps(all.phase) ? "Checking for deleted keys"
+                        : all.phase == KW_IMPORT_COMPARE  ? "Verifying"
+                        : copies                          ? "Copying"
+                                                          : "Reading";
     if (all.phase != progress->phase || progress->phase_ms == 0 || all.seen < progress->phase_seen) {
         progress->phase = all.phase;
         progress->phase_ms = kw_clock_ms();
         progress->phase_seen = all.seen;
     }
     unsigned long long took_ms = kw_clock_ms() - progress->phase_ms, seen = all.seen - progress->phase_seen;
-    if (all.phase == KW_IMPORT_FOLLOW)
+    if (!kw_import_phase_scans(all.phase))
         (void)printf("Replicating changes: %llu key%s", all.keys, KW_CLI_PLURAL(all.keys));
     else
         (void)printf("%s: %llu of %llu key%s", label, all.seen, all.keys, KW_CLI_PLURAL(all.keys));
     if (copies) (void)printf(", %llu queued, lag %s", all.queued, kw_cli_amount_bytes(lag, all.lag_bytes));
-    if (all.phase != KW_IMPORT_FOLLOW && took_ms >= ESTIMATE_MS && seen > 0 && all.keys > all.seen)
+    if (kw_import_phase_scans(all.phase) && took_ms >= ESTIMATE_MS && seen > 0 && all.keys > all.seen)
         (void)printf(" (%llu per second, about %llus left)", seen * 1000 / took_ms,
                      took_ms * (all.keys - all.seen) / seen / 1000 + 1);
 }
@@ -62,6 +65,11 @@ void kw_import_show_progress(struct kw_import_job *job) {
     bool has_status = progress->status[0] != '\0' && now_ms - progress->status_ms < STATUS_MS;
     bool is_due = now_ms - progress->reported_ms >= (terminal ? TERMINAL_MS : LOG_MS);
     if (job->options->json || (!is_due && (!has_status || progress->showed_status))) return;
+    if (terminal && job->is_prompting && job->request.action == KW_IMPORT_NO_ACTION && !has_status) {
+        kw_import_clear_progress(job);
+        progress->reported_ms = now_ms;
+        return;
+    }
     progress->reported_ms = now_ms;
     progress->showed_status = has_status;
     if (!terminal || !has_status) print_counts(job); /* together, they would not fit on a terminal's line */
@@ -122,11 +130,12 @@ static void print_databases(const struct kw_import_job *job) {
     }
 }
 
-int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys) {
+static int report(const struct kw_import_job *job, bool json) {
+    unsigned long long keys = job->keys;
     const struct kw_import_options *options = job->options;
     struct totals all = sum(job);
     bool failed = report_errors(job), complete = job->complete && !failed;
-    if (options->json) {
+    if (json) {
         kw_cli_json_print(json_pack("{sI so sI sI sb sb}", "keys", keys, "databases", databases_json(job), "copied",
                                     all.copied, "refused", all.rejected, "complete", complete, "switched",
                                     job->switched));
@@ -142,6 +151,12 @@ int kw_import_job_report(const struct kw_import_job *job, unsigned long long key
     } else if (!failed) {
         (void)printf("The %s is incomplete. Run the same command again to resume.\n", options->noun);
     }
-    kw_import_switch_report(job);
-    return complete && (job->switched || options->cut_over == NULL) ? KW_EXIT_OK : KW_EXIT_FAILED;
+    if (!json) kw_import_switch_report(job);
+    return complete ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+int kw_import_job_report(struct kw_import_job *job, unsigned long long keys) {
+    job->keys = keys;
+    if (job->request.action == KW_IMPORT_SWITCH) kw_import_respond(job, report);
+    return report(job, job->options->json);
 }

@@ -1,271 +1,223 @@
 /*
- * Compares every key with its copy. Small keys with the same DUMP payload are equal. All others are compared element by
- * element, with short commands, because encodings differ between servers. Keys that differ are collected in their
- * source's `rejected`, and compared again at the end in case a running job was about to copy them.
+ * Decides whether the copy equals the source. A key that does not match (compare.c) becomes a suspect, and is compared
+ * again until it matches or is known to differ. That takes two certain mismatches, because keys and fields expire on
+ * each side's own clock.
+ *
+ * A key whose changes cannot be replayed may be queued at every comparison. The cutover compares such busy keys while
+ * writes are paused.
  */
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
-#include "base/alloc.h"
-#include "cli/import/data_types.h"
+#include "base/clock.h"
 #include "cli/import/job.h"
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
 
-enum { DUMP_BYTES = 64 * 1024, DUMP_FOOTER = 10, PART_BYTES = 1024 * 1024, PART = 200, TTL_SLACK_MS = 1000 };
-enum {
-    RECHECKS = 2,
-    RECHECK_MS = 200,
-    CONFIRM_MS = 1000,
-    DIFFERENCES_MAX = 10000,
-    SHOWN = 20,
-    PENDING_IDLE = 2,
-    ID_SIZE = 48
-};
+enum { RECHECK_MS = 200, CONFIRM_MS = 1000, DIFFERENCES_MAX = 10000, SHOWN = 20 };
+enum { CHANGES_MAX = 5, MISMATCHES_MAX = 6 };
+enum { RECHECKS = 2, RECHECKS_IF_FOLLOWED = 25 }; /* without a running job: rounds in which no suspect matches */
 
-/* The replies of both sides to the same command. */
-struct pair {
-    redisReply *source, *copy;
-};
+/* ---- Suspects */
 
-/* These take a format whose first value is the key's name. */
-#define SEND(key, format, ...)                                                                                         \
-    ((void)redisAppendCommand((key)->from, format, (key)->name, (key)->len, __VA_ARGS__),                              \
-     (void)redisAppendCommand((key)->to, format, (key)->copy, (key)->copy_len, __VA_ARGS__))
-#define ASK(pair, key, ...) (SEND(key, __VA_ARGS__), receive(pair, key))
-
-static void pair_free(struct pair *pair) {
-    freeReplyObject(pair->source);
-    freeReplyObject(pair->copy);
-    *pair = (struct pair){0};
+static void record_difference(const struct kw_import_key *key) {
+    struct kw_import_verification *all = &key->source->job->verification;
+    char name[KW_IMPORT_SHOWN];
+    if (all->different++ >= SHOWN) return;
+    kw_import_clear_progress(key->source->job);
+    if (all->repairs)
+        kw_report_progress("Copying key %s again, because %s.", kw_import_key_format(key, name), key->mismatch);
+    else
+        kw_str_printf(&all->findings, "Key %s: %s.\n", kw_import_key_format(key, name), key->mismatch);
 }
 
-/* Replaces the replies in `pair`. Returns false if one is an error. */
-static bool receive(struct pair *pair, const struct kw_import_key *key) {
-    pair_free(pair);
-    pair->source = kw_import_source_reply(key);
-    pair->copy = kw_import_target_reply(key);
-    return pair->source != NULL && pair->source->type != REDIS_REPLY_ERROR && pair->copy != NULL &&
-           pair->copy->type != REDIS_REPLY_ERROR;
+static void keep(struct kw_import_set *set, const struct kw_import_key *key) {
+    struct kw_import_key *own = kw_import_set_add(set, key);
+    own->mismatch = key->mismatch;
+    own->doubt = key->doubt;
+    own->mismatches = key->mismatches;
+    own->changes = key->changes;
+    own->recheck_ms = kw_clock_ms() + RECHECK_MS;
 }
 
-static bool equal(const redisReply *a, const redisReply *b) {
-    if (a == NULL || b == NULL) return false;
-    if (a->type != b->type || a->integer != b->integer || a->len != b->len || a->elements != b->elements) return false;
-    if (a->str != NULL && memcmp(a->str, b->str, a->len) != 0) return false;
-    for (size_t i = 0; i < a->elements; i++) {
-        if (!equal(a->element[i], b->element[i])) return false;
+/* Handles a mismatch in a running job. Returns true if the key must be compared again. */
+static bool judge(struct kw_import_key *key) {
+    struct kw_import_job *job = key->source->job;
+    char name[KW_IMPORT_SHOWN];
+    if (key->doubt == KW_IMPORT_REDIRECTED) {
+        kw_import_invalidate(key, false); /* a new copy follows the redirect */
+        return false;
+    }
+    if (key->doubt == KW_IMPORT_UNAVAILABLE && kw_import_may_continue(job))
+        kw_import_show_status(job, "Waiting to compare key %s, which is locked or unavailable.",
+                              kw_import_key_format(key, name));
+    if (key->doubt == KW_IMPORT_CHANGING && key->changes < CHANGES_MAX) key->changes++;
+    if (key->doubt != KW_IMPORT_CERTAIN || ++key->mismatches % 2 == 1) return true;
+    if (key->mismatches == 2) record_difference(key);
+    if (!job->verification.repairs) return false;
+    kw_import_invalidate(key, false);
+    if (key->mismatches == MISMATCHES_MAX)
+        kw_import_fail(job,
+                       "Cannot verify key %s: %s, even after a new copy. The %s stopped without cutting over. Check "
+                       "that no client writes to %s. To accept the difference, add --skip-verify.",
+                       kw_import_key_format(key, name), key->mismatch, job->options->noun, job->options->target);
+    return true;
+}
+
+static void compare(kw_import_compare_fn *function, struct kw_import_key *const *keys, unsigned count) {
+    for (unsigned from = 0, to = 0; from < count; from = to) {
+        while (to < count && keys[to]->from == keys[from]->from) to++;
+        function(keys + from, to - from);
+    }
+}
+
+void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count) {
+    compare(kw_import_compare, keys, count);
+    for (unsigned i = 0; i < count; i++) {
+        struct kw_import_key *key = keys[i];
+        struct kw_import *import = key->source;
+        /* Other clients can run during the reads of a page, but rarely during those of one key. */
+        if (key->mismatch != NULL && key->doubt == KW_IMPORT_CHANGING && count > 1 &&
+            kw_import_find_tracked(import, key->database, (struct kw_arg){key->name, key->len}) != NULL)
+            kw_import_compare(&key, 1);
+        if (key->mismatch == NULL || (import->job->started && !judge(key))) continue;
+        keep(key->changes == CHANGES_MAX || import->job->verification.verdict == KW_IMPORT_EQUAL ? &import->busy
+                                                                                                 : &import->suspects,
+             key);
+        if (!import->job->started && import->suspects.table.count > DIFFERENCES_MAX)
+            kw_import_fail(import->job, "The comparison stopped because more than %d keys differ.", DIFFERENCES_MAX);
+    }
+}
+
+/* Passes the first `count` keys to `check`, which may add them to the set again. Returns false if it stops early. */
+static bool recheck(struct kw_import_job *job, struct kw_import_set *set, size_t count, kw_import_compare_fn *check) {
+    struct kw_import_key *page[KW_IMPORT_PAGE];
+    for (size_t done = 0; done < count; done += KW_IMPORT_PAGE) {
+        if (!kw_import_may_continue(job)) return false;
+        unsigned taken = kw_import_set_take(set, page);
+        check(page, taken);
+        for (unsigned i = 0; i < taken; i++) kw_import_key_free(page[i]);
     }
     return true;
 }
 
-/* ---- Values */
+/* ---- The verdict */
 
-/* The footer has the server's RDB version. */
-static bool payloads_equal(const struct pair *dumps) {
-    const redisReply *a = dumps->source, *b = dumps->copy;
-    return a->len == b->len && a->len > DUMP_FOOTER && memcmp(a->str, b->str, a->len - DUMP_FOOTER) == 0;
+static void check_read_from(struct kw_import_job *job) {
+    redisReply *reply = kw_import_ask_target(job, kw_import_control_link(job), "CONFIG GET read-from");
+    if (kw_redis_len(reply) == 2 && !kw_redis_text_is(reply->element[1], "primary"))
+        kw_import_fail(job,
+                       "Cannot verify the copy, because %s reads from replicas, which lag. Run `CONFIG SET read-from "
+                       "primary` there, then run the same command again.",
+                       job->options->target);
+    freeReplyObject(reply);
 }
 
-/* A HyperLogLog caches its cardinality, so reading it with PFCOUNT changes those bytes. */
-static void clear_cached_count(redisReply *value) {
-    enum { CACHE_AT = 8, CACHE_BYTES = 8 };
-    if (value->len >= CACHE_AT + CACHE_BYTES && memcmp(value->str, "HYLL", 4) == 0)
-        memset(value->str + CACHE_AT, 0, CACHE_BYTES);
-}
-
-/* Compares a string or a list. */
-static bool ranges_equal(const struct kw_import_key *key, struct pair *pair, const char *format, long long step) {
-    for (long long at = 0;; at += step) {
-        if (!ASK(pair, key, format, at, at + step - 1)) return false;
-        if (at == 0) clear_cached_count(pair->source);
-        if (at == 0) clear_cached_count(pair->copy);
-        if (!equal(pair->source, pair->copy)) return false;
-        if (pair->source->len + pair->source->elements < (size_t)step) return true;
+void kw_import_verify_begin(struct kw_import_job *job, bool repairs) {
+    kw_str_deinit(&job->verification.findings);
+    job->verification =
+        (struct kw_import_verification){.verdict = KW_IMPORT_VERIFYING, .repairs = repairs, .begun_ms = kw_clock_ms()};
+    if (job->started && job->options->target_is_proxy) check_read_from(job);
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        KW_ASSERT(!job->started || import->phase >= KW_IMPORT_FOLLOW);
+        kw_import_set_clear(&import->suspects);
+        kw_import_set_clear(&import->busy);
+        kw_import_phase_begin(import, KW_IMPORT_COMPARE);
     }
 }
 
-/* Servers print the same score differently. */
-static bool sorted_sets_equal(const struct kw_import_key *key, struct pair *pair) {
-    for (long long at = 0;; at += PART) {
-        if (!ASK(pair, key, "ZRANGE %b %lld %lld WITHSCORES", at, at + PART - 1)) return false;
-        size_t count = kw_redis_len(pair->source);
-        bool same = count == kw_redis_len(pair->copy);
-        for (size_t i = 0; same && i < count; i++) {
-            const redisReply *a = pair->source->element[i], *b = pair->copy->element[i];
-            same = equal(a, b) || (i % 2 == 1 && strtod(kw_redis_string(a), NULL) == strtod(kw_redis_string(b), NULL));
-        }
-        if (!same || count == 0) return same;
+static void set_verdict(struct kw_import_job *job) {
+    struct kw_import_verification *all = &job->verification;
+    struct kw_str library = {0};
+    if (job->started) kw_import_copy_functions(job);
+    if (kw_import_find_different_library(job, true, &library)) {
+        for (unsigned i = 0; i < job->count && all->repairs; i++) job->sources[i].functions = 0;
+        if (all->repairs)
+            kw_import_copy_functions(job);
+        else
+            kw_str_printf(&all->findings, "The function library '%s' is missing from the copy, or differs.\n",
+                          library.data);
     }
+    kw_str_deinit(&library);
+    all->took_ms = kw_clock_ms() - all->begun_ms;
+    all->verdict = all->findings.len > 0 ? KW_IMPORT_DIFFERENT : KW_IMPORT_EQUAL;
 }
 
-static bool look_up(const struct kw_import_key *key, struct pair *pair, const char *command, const redisReply *elements,
-                    size_t step) {
-    struct kw_str out = {0};
-    kw_rebuild_format_lookup(&out, command, (struct kw_arg){key->name, key->len}, elements, step);
-    (void)redisAppendFormattedCommand(key->from, out.data, out.len);
-    kw_str_clear(&out);
-    kw_rebuild_format_lookup(&out, command, (struct kw_arg){key->copy, key->copy_len}, elements, step);
-    (void)redisAppendFormattedCommand(key->to, out.data, out.len);
-    kw_str_deinit(&out);
-    return receive(pair, key);
-}
-
-/* A server without field TTLs replies with an error. */
-static bool field_ttls_equal(const struct kw_import_key *key, struct pair *pair, const redisReply *elements) {
-    (void)look_up(key, pair, "HPEXPIRETIME", elements, 2);
-    for (size_t i = 0; i < elements->elements / 2; i++) {
-        if (kw_redis_int(kw_redis_at(pair->source, i), KW_IMPORT_NO_TTL) !=
-            kw_redis_int(kw_redis_at(pair->copy, i), KW_IMPORT_NO_TTL))
-            return false;
+bool kw_import_verify_step(struct kw_import_job *job) {
+    bool done = true;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        if (import->suspects.first != NULL && kw_clock_ms() >= import->suspects.first->recheck_ms)
+            (void)recheck(job, &import->suspects, 1, kw_import_verify_page);
+        done = done && import->phase == KW_IMPORT_COMPARED && import->suspects.first == NULL;
     }
-    return true;
+    if (!done || !kw_import_may_continue(job)) return false;
+    set_verdict(job);
+    return !kw_import_failed(job);
 }
 
-/* Compares a hash or a set: both have the same size, and the copy has each of the source's elements. */
-static bool members_equal(const struct kw_import_key *key, struct pair *pair, bool is_hash) {
-    char cursor[ID_SIZE] = "0";
-    bool same = ASK(pair, key, is_hash ? "HLEN %b" : "SCARD %b", 0) && equal(pair->source, pair->copy);
-    while (same) {
-        redisReply *page = kw_import_ask_source(key->source, key->from, "%s %b %s COUNT %d",
-                                                is_hash ? "HSCAN" : "SSCAN", key->name, key->len, cursor, PART);
-        const redisReply *elements = kw_redis_at(page, 1);
-        same = elements != NULL;
-        if (kw_redis_len(elements) > 0)
-            same = look_up(key, pair, is_hash ? "HMGET" : "SMISMEMBER", elements, is_hash ? 2 : 1) &&
-                   equal(pair->source, pair->copy) && (!is_hash || field_ttls_equal(key, pair, elements));
-        (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(page, 0)));
-        freeReplyObject(page);
-        if (strcmp(cursor, "0") == 0) break;
+int kw_import_verify_report(const struct kw_import_job *job, bool json) {
+    const struct kw_import_verification *all = &job->verification;
+    bool same = all->verdict == KW_IMPORT_EQUAL && !kw_import_failed(job);
+    unsigned long long busy = 0;
+    for (unsigned i = 0; i < job->count; i++) busy += job->sources[i].busy.table.count;
+    for (struct kw_arg rest = {all->findings.data, all->findings.len}; rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        kw_report_key_error("%.*s", (int)line.len, line.data);
+    }
+    if (kw_import_failed(job)) kw_report_error("%s", job->error);
+    if (json)
+        kw_cli_json_print(json_pack("{sI sI sb}", "different", all->different, "busy", busy, "equal", same));
+    else if (same && busy > 0)
+        (void)printf(
+            "No differences found. The cutover will also compare %llu key%s that the %s is constantly copying again.\n",
+            busy, KW_CLI_PLURAL(busy), job->options->noun);
+    else if (same)
+        (void)puts("All keys and functions are equal.");
+    else if (all->different > 0 && !kw_import_failed(job))
+        (void)printf("The copy differs in %llu key%s.%s\n", all->different, KW_CLI_PLURAL(all->different),
+                     job->started ? " Check that no client writes to the copy. A cutover replaces the keys that differ."
+                                  : "");
+    return same ? KW_EXIT_OK : kw_import_failed(job) ? KW_EXIT_FAILED : KW_EXIT_DEGRADED;
+}
+
+/* ---- The cutover */
+
+bool kw_import_verify_busy(struct kw_import_job *job) {
+    bool same = true;
+    if (job->verification.verdict != KW_IMPORT_EQUAL) return true; /* --skip-verify */
+    job->verification.repairs = true;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        (void)recheck(job, &import->busy, import->busy.table.count, kw_import_verify_page);
+        same = same && import->busy.first == NULL && import->changed.first == NULL;
     }
     return same;
 }
 
-/* ---- Streams */
-
-/* Ignores the fields of XINFO that depend on the server's version, or that it does not replicate. */
-static bool properties_equal(const redisReply *source, const redisReply *copy) {
-    static const char *const fields[] = {"length", "last-generated-id", "max-deleted-entry-id", "entries-added",
-                                         "name",   "last-delivered-id", "entries-read"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
-        const redisReply *value = kw_redis_map_get(source, fields[i]);
-        if (value != NULL && !equal(value, kw_redis_map_get(copy, fields[i]))) return false;
-    }
-    return true;
-}
-
-/* Compares the entries, or the pending entries of `group` without their idle times. */
-static bool rows_equal(const struct kw_import_key *key, struct pair *pair, const redisReply *group) {
-    for (char start[ID_SIZE] = "-";;) {
-        bool same = group == NULL
-                        ? ASK(pair, key, "XRANGE %b %s + COUNT %d", start, PART)
-                        : ASK(pair, key, "XPENDING %b %b %s + %d", group->str, (size_t)group->len, start, PART);
-        size_t count = kw_redis_len(pair->source);
-        same = same && count == kw_redis_len(pair->copy);
-        for (size_t i = 0; same && i < count; i++) {
-            const redisReply *a = pair->source->element[i], *b = pair->copy->element[i];
-            for (size_t j = 0; same && j < kw_redis_len(a); j++)
-                same = j == PENDING_IDLE || equal(a->element[j], kw_redis_at(b, j));
-        }
-        if (!same || count < PART) return same;
-        (void)snprintf(start, sizeof(start), "%s", kw_redis_string(kw_redis_at(pair->source->element[count - 1], 0)));
-    }
-}
-
-static const char *stream_difference(const struct kw_import_key *key, struct pair *pair) {
-    struct pair groups = {0};
-    if (!ASK(pair, key, "XINFO STREAM %b", 0) || !properties_equal(pair->source, pair->copy) ||
-        !rows_equal(key, pair, NULL))
-        return "its entries differ";
-    bool same = ASK(&groups, key, "XINFO GROUPS %b", 0) && kw_redis_len(groups.source) == kw_redis_len(groups.copy);
-    const char *difference = same ? NULL : "its consumer groups differ";
-    for (size_t i = 0; difference == NULL && i < kw_redis_len(groups.source); i++) {
-        if (!properties_equal(groups.source->element[i], groups.copy->element[i]))
-            difference = "its consumer groups differ";
-        else if (!rows_equal(key, pair, kw_redis_map_get(groups.source->element[i], "name")))
-            difference = "its pending entries differ";
-    }
-    pair_free(&groups);
-    return difference;
-}
-
-/* ---- Keys */
-
-static const char *value_difference(const struct kw_import_key *key, struct pair *pair, const char *type) {
-    bool same;
-    if (strcmp(type, "stream") == 0) return stream_difference(key, pair);
-    if (strcmp(type, "string") == 0)
-        same = ranges_equal(key, pair, "GETRANGE %b %lld %lld", PART_BYTES);
-    else if (strcmp(type, "list") == 0)
-        same = ranges_equal(key, pair, "LRANGE %b %lld %lld", PART);
-    else if (strcmp(type, "zset") == 0)
-        same = sorted_sets_equal(key, pair);
-    else if (strcmp(type, "hash") == 0 || strcmp(type, "set") == 0)
-        same = members_equal(key, pair, type[0] == 'h');
-    else
-        return ASK(pair, key, "DUMP %b", 0) && payloads_equal(pair) ? NULL : "its DUMP payload differs";
-    return same ? NULL : "its value differs";
-}
-
-/* What the pipelined commands have found out about a key. */
-struct finding {
-    char type[ID_SIZE];
-    const char *difference;
-    bool is_small, is_equal;
-};
-
-/* Before Redis 7, TTLs are relative, and are read at different times. */
-static void receive_summary(const struct kw_import_key *key, struct pair *pair, struct finding *finding) {
-    bool readable = receive(pair, key);
-    (void)snprintf(finding->type, sizeof(finding->type), "%s", kw_redis_string(pair->source));
-    bool is_missing = strcmp(finding->type, "none") == 0;
-    if (!readable)
-        finding->difference = "it cannot be read on both sides";
-    else if (!equal(pair->source, pair->copy))
-        finding->difference = is_missing                             ? "it exists only in the copy"
-                              : kw_redis_text_is(pair->copy, "none") ? "it is missing from the copy"
-                                                                     : "its type differs";
-    finding->is_equal = is_missing;
-    (void)receive(pair, key);
-    long long a = kw_redis_int(pair->source, 0), b = kw_redis_int(pair->copy, 1);
-    bool is_close = !key->source->expires_at && a > 0 && b > 0 && llabs(a - b) < TTL_SLACK_MS;
-    if (a != b && !is_close && finding->difference == NULL) finding->difference = "its TTL differs";
-    finding->is_small = receive(pair, key) && finding->difference == NULL && !is_missing &&
-                        kw_redis_int(pair->source, 0) + kw_redis_int(pair->copy, 0) < 2LL * DUMP_BYTES;
-}
-
-void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count) {
-    struct finding *findings = kw_calloc(count + 1, sizeof(*findings));
-    struct pair pair = {0};
+/* Before the pause, a stream in doubt can wait. A new copy adds the stream to the set again. */
+static void check_pending(struct kw_import_key *const *keys, unsigned count) {
+    compare(kw_import_compare_pending, keys, count);
     for (unsigned i = 0; i < count; i++) {
-        SEND(keys[i], "TYPE %b", 0);
-        SEND(keys[i], keys[i]->source->expires_at ? "PEXPIRETIME %b" : "PTTL %b", 0);
-        SEND(keys[i], "MEMORY USAGE %b", 0);
+        if (keys[i]->mismatch == NULL) continue;
+        if (keys[i]->doubt == KW_IMPORT_CERTAIN || keys[i]->source->job->deadline_ms != 0)
+            kw_import_invalidate(keys[i], false);
+        else
+            (void)kw_import_set_add(&keys[i]->source->streams, keys[i]);
     }
-    for (unsigned i = 0; i < count; i++) receive_summary(keys[i], &pair, &findings[i]);
-    for (unsigned i = 0; i < count; i++) {
-        if (findings[i].is_small) SEND(keys[i], "DUMP %b", 0);
-    }
-    for (unsigned i = 0; i < count; i++) {
-        if (findings[i].is_small) findings[i].is_equal = receive(&pair, keys[i]) && payloads_equal(&pair);
-    }
-    for (unsigned i = 0; i < count; i++) {
-        struct kw_import *import = keys[i]->source;
-        const char *difference = findings[i].difference;
-        if (difference == NULL && !findings[i].is_equal)
-            difference = value_difference(keys[i], &pair, findings[i].type);
-        if (difference == NULL || kw_import_failed(import->job)) continue;
-        struct kw_import_key *different = kw_import_set_add(&import->rejected, keys[i]);
-        if (different->reason == NULL) different->reason = kw_strdup(difference);
-        if (import->rejected.table.count > DIFFERENCES_MAX)
-            kw_import_fail(import->job, "The comparison stopped because more than %d keys differ.", DIFFERENCES_MAX);
-    }
-    pair_free(&pair);
-    kw_free(findings);
 }
+
+/* Redis does not replicate XDELEX DELREF of a trimmed entry. That only removes pending entries, so counts reveal it. */
+bool kw_import_verify_streams(struct kw_import_job *job) {
+    bool same = true;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++)
+        same = recheck(job, &import->streams, import->streams.table.count, check_pending) &&
+               import->changed.first == NULL && same;
+    return same;
+}
+
+/* ---- Without a running job */
 
 /* A key that has moved during the comparison is compared again under its new name. */
 static void await_mapping(struct kw_import_job *job) {
@@ -273,53 +225,55 @@ static void await_mapping(struct kw_import_job *job) {
         kw_process_pause_ms(RECHECK_MS);
 }
 
-static void recheck(struct kw_import *import) {
-    struct kw_import_set suspects = import->rejected;
-    struct kw_import_key *page[KW_IMPORT_PAGE];
-    if (suspects.first == NULL || kw_import_failed(import->job)) return;
-    import->rejected = (struct kw_import_set){0};
-    kw_process_pause_ms(RECHECK_MS);
-    for (unsigned count; (count = kw_import_set_take(&suspects, page)) > 0;) {
-        kw_import_verify_page(page, count);
-        for (unsigned i = 0; i < count; i++) kw_import_key_free(page[i]);
-    }
-    kw_import_set_clear(&suspects);
+/* Returns true if a job may be running on another host. */
+static bool is_followed(struct kw_import *import) {
+    struct kw_node_info node = {0};
+    redisReply *info = kw_import_ask_source(import, import->source, "INFO replication");
+    (void)kw_node_info_parse(&node, kw_redis_string(info), strlen(kw_redis_string(info)));
+    freeReplyObject(info);
+    return node.followers > 0;
 }
 
-/* The comparison has read only the primaries. */
-static void wait_for_replicas(struct kw_import_job *job) {
-    if (!job->options->json) (void)puts("All keys and functions are equal.");
-    while (!kw_import_is_replicated(job, CONFIRM_MS) && !kw_import_failed(job)) kw_process_pause_ms(RECHECK_MS);
-    kw_import_clear_progress(job);
+static size_t count_suspects(const struct kw_import_job *job) {
+    size_t count = 0;
+    for (unsigned i = 0; i < job->count; i++) count += job->sources[i].suspects.table.count;
+    return count;
+}
+
+static void recheck_while_shrinking(struct kw_import_job *job, unsigned rounds) {
+    for (size_t left, idle = 0; idle < rounds && !kw_import_failed(job) && (left = count_suspects(job)) > 0;) {
+        kw_process_pause_ms(RECHECK_MS);
+        await_mapping(job);
+        for (struct kw_import *import = job->sources; import < job->sources + job->count; import++)
+            (void)recheck(job, &import->suspects, import->suspects.table.count, kw_import_verify_page);
+        idle = count_suspects(job) < left ? 0 : idle + 1;
+    }
 }
 
 int kw_import_verify(struct kw_import_job *job) {
     KW_ASSERT(job->options->inspect == kw_import_verify_page);
-    struct kw_str library = {0};
-    char name[KW_IMPORT_SHOWN];
-    unsigned long long different = 0;
     await_mapping(job);
     if (kw_import_job_await_target(job)) job->needs_rescan = false; /* from now on, it means a loss of writes */
-    if (kw_import_job_scan(job, KW_IMPORT_SWEEP) && kw_import_find_different_library(job, true, &library))
-        kw_report_error("The function library '%s' is missing from the copy, or differs.", library.data);
-    for (unsigned i = 0; i < RECHECKS; i++) {
-        await_mapping(job);
-        for (unsigned source = 0; source < job->count; source++) recheck(&job->sources[source]);
-    }
-    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        for (const struct kw_import_key *key = import->rejected.first; key != NULL; key = key->next) {
-            if (different++ < SHOWN) kw_report_key_error("Key %s: %s.", kw_import_key_format(key, name), key->reason);
+    kw_import_verify_begin(job, false);
+    bool followed = kw_import_job_scan(job, KW_IMPORT_COMPARE_SWEEP) && is_followed(job->sources);
+    recheck_while_shrinking(job, followed ? RECHECKS_IF_FOLLOWED : RECHECKS);
+    await_mapping(job);
+    for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        for (const struct kw_import_key *key = import->suspects.first; key != NULL; key = key->next) {
+            if (key->doubt != KW_IMPORT_UNAVAILABLE || !kw_import_failed(job)) record_difference(key);
         }
     }
-    if (different == 0 && library.len == 0 && !kw_import_failed(job)) wait_for_replicas(job);
-    bool same = different == 0 && library.len == 0 && !kw_import_failed(job);
-    kw_str_deinit(&library);
-    if (kw_import_failed(job)) kw_report_error("%s", job->error);
-    if (job->options->json)
-        kw_cli_json_print(json_pack("{sI sb}", "different", different, "equal", same));
-    else if (different > 0 && !kw_import_failed(job))
-        (void)printf(
-            "The copy differs in %llu key%s. That is expected for keys that clients are writing on either side.\n",
-            different, KW_CLI_PLURAL(different));
-    return same ? KW_EXIT_OK : kw_import_failed(job) ? KW_EXIT_FAILED : KW_EXIT_DEGRADED;
+    if (!kw_import_failed(job)) set_verdict(job);
+    /* The comparison has read only the primaries. */
+    while (job->verification.verdict == KW_IMPORT_EQUAL && !kw_import_failed(job) &&
+           !kw_import_is_replicated(job, CONFIRM_MS))
+        kw_process_pause_ms(RECHECK_MS);
+    kw_import_clear_progress(job);
+    int code = kw_import_verify_report(job, job->options->json);
+    if (code == KW_EXIT_DEGRADED)
+        kw_report_progress(followed ? "An %s seems to be running elsewhere. To rule out its lag, run this command on "
+                                      "its host, with the same addresses."
+                                    : "No %s is running, so changes on the source are not being copied.",
+                           job->options->noun);
+    return code;
 }

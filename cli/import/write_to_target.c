@@ -30,6 +30,10 @@ enum { PIPELINE_BYTES = 1024 * 1024, EXPIRY_MARGIN_MS = 100, WAIT_MS = 10, HISTO
 enum { OLD_PROXY_TIMEOUT_MS = 5000 };
 enum { WRITES_PER_MOVE = 4 }; /* a pop and a push, each with a probe */
 
+static bool skips_offline(const struct kw_import_job *job) {
+    return job->options->skips_offline || job->request.skips_offline;
+}
+
 /* ---- Writes */
 
 void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len) {
@@ -154,8 +158,7 @@ bool kw_import_close_old_writers(struct kw_import_job *job) {
         if (old->ids[i] != 0)
             responds = kw_cli_link_succeeds(link, error, sizeof(error), "CLIENT KILL ID %lld", old->ids[i]);
     }
-    bool done =
-        responds ? has_no_orphans(kw_cli_link_command(link, "INFO keyway")) : has_exited || job->options->skips_offline;
+    bool done = responds ? has_no_orphans(kw_cli_link_command(link, "INFO keyway")) : has_exited || skips_offline(job);
     redisFree(link);
     if (!done)
         kw_import_show_status(job, "Waiting for proxy %s to drop the writes of the previous run (%s).%s", old->proxy,
@@ -301,14 +304,14 @@ static bool wait_for_replicas(struct kw_import_job *job, redisContext *link, uns
 static void report_offline(struct kw_import_job *job, const char *replica) {
     if (strcmp(job->offline, replica) != 0) {
         kw_import_clear_progress(job);
-        kw_report_progress(job->options->skips_offline
+        kw_report_progress(skips_offline(job)
                                ? "Warning: replica %s is offline, so it may lack the imported data."
                                : "Replica %s is offline, so it may lack the imported data. Start it, or remove it with "
                                  "`keyway-cli node remove`. To finish without it, press Ctrl-C and add --skip-offline.",
                            replica);
     }
     (void)snprintf(job->offline, sizeof(job->offline), "%s", replica);
-    if (!job->options->skips_offline) kw_import_show_status(job, "Waiting for replica %s, which is offline.", replica);
+    if (!skips_offline(job)) kw_import_show_status(job, "Waiting for replica %s, which is offline.", replica);
 }
 
 /* Returns true if waiting for the online replicas can lead to success. */
@@ -316,7 +319,7 @@ static bool may_confirm(struct kw_import_job *job, struct survey *survey) {
     if (!survey_target(job, survey) || job->needs_rescan) return false;
     if (survey->offline[0] == '\0') return true;
     report_offline(job, survey->offline);
-    return job->options->skips_offline;
+    return skips_offline(job);
 }
 
 bool kw_import_is_replicated(struct kw_import_job *job, unsigned ms) {

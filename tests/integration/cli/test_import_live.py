@@ -3,14 +3,12 @@
 -s prints the figures of the leaderboard test. KEYWAY_TEST_MEMBERS sets the size of its slow version.
 """
 
-import contextlib
 import itertools
 import os
 import random
 import re
 import signal
 import subprocess
-import threading
 import time
 import unittest
 
@@ -19,46 +17,12 @@ import pytest
 import harness
 import random_commands
 from delay_relay import DelayRelay
-from harness import Cluster, Proxy, ReplyError, Server, bin_path, temp_dir, wait_until
+from harness import Cluster, Proxy, ReplyError, wait_until
+from import_harness import Transfer, contents
 
 FUTURE_MS = 4_000_000_000_000
 MEMBERS = int(os.environ.get("KEYWAY_TEST_MEMBERS", "5000000"))
 LIBRARY = "#!lua name=%s\nredis.register_function('%s', function() return %d end)"
-
-
-def as_dict(pairs):
-    return dict(zip(pairs[::2], pairs[1::2]))
-
-
-def stream_of(info):
-    info = as_dict(info)
-    groups = [[as_dict(group)[name] for name in (b"name", b"last-delivered-id", b"entries-read", b"pending")] for group in info[b"groups"]]
-    return groups, [info[name] for name in (b"entries", b"last-generated-id", b"entries-added")]
-
-
-READERS = {
-    b"string": (("GET", None), lambda value: value[:8] + value[16:] if value.startswith(b"HYLL") else value),  # PFCOUNT changes these
-    b"list": (("LRANGE", None, 0, -1), list),
-    b"set": (("SMEMBERS", None), sorted),
-    b"hash": (("HGETALL", None), as_dict),
-    b"zset": (("ZRANGE", None, 0, -1, "WITHSCORES"), lambda reply: {member: float(score) for member, score in as_dict(reply).items()}),
-    b"stream": (("XINFO", "STREAM", None, "FULL", "COUNT", 0), stream_of),
-}
-
-
-def contents(server):
-    """Returns every key of the databases that the tests use. Waits until the keys with short TTLs have expired."""
-    found = {}
-    with server.client() as c:
-        for number in (0, 1):
-            c.ok("SELECT", number)
-            wait_until(lambda: not any(0 <= ttl < 10000 for ttl in c.pipeline([("PTTL", key) for key in c.ok("KEYS", "*")])))
-            keys = c.ok("KEYS", "*")
-            readers = [READERS[bytes(kind)] for kind in c.pipeline([("TYPE", key) for key in keys])]
-            values = c.pipeline([[key if word is None else word for word in command] for key, (command, _) in zip(keys, readers)])
-            for key, (_, parse), value, ttl in zip(keys, readers, values, c.pipeline([("PEXPIRETIME", key) for key in keys])):
-                found[number, key] = parse(value), ttl
-    return found
 
 
 class Generator(random_commands.Generator):
@@ -85,73 +49,7 @@ class Generator(random_commands.Generator):
         return commands[:20] + [["MULTI"], *(self.typed() for _ in range(4)), ["EXEC"]] + commands[20:]
 
 
-class Transfer:
-    """Runs keyway-cli between self.source and self.proxy."""
-
-    def prepare(self):
-        self.source = Server(config={"repl-backlog-size": "64mb"}).start()
-        self.addCleanup(self.source.kill)
-        self.directory = temp_dir("import")
-
-    def start(self, *args, command="import"):
-        """Starts the command. Its output so far is process.output()."""
-        argv = [bin_path("keyway-cli"), *command.split(), self.source.addr, "--proxy", "127.0.0.1:%d" % self.proxy.port, "--share", "100", *args]
-        path = os.path.join(temp_dir("output"), "output")
-        with open(path, "w") as file:
-            process = subprocess.Popen(argv, stdout=file, stderr=file, cwd=self.directory)
-        self.addCleanup(process.wait)
-        self.addCleanup(process.kill)
-        process.output = lambda: harness.processes.read_logs([path])
-        return process
-
-    def finish(self, process, status, timeout=90):
-        self.assertEqual(process.wait(timeout * harness.TIME_SCALE), status, process.output())
-        return process.output()
-
-    def run_cli(self, status, *args, **kw):
-        return self.finish(self.start(*args, **kw), status)
-
-    def wait_copied(self, name):
-        """Waits until a running import has applied everything that the source has received."""
-        self.source("SET", name, 1)
-        with self.proxy.client() as c:
-            wait_until(lambda: c("GET", name) == b"1", 60, "the import to copy %r" % name)
-
-    def assert_equal(self):
-        old, new = contents(self.source), contents(self.proxy)
-        for key in sorted({*old, *new}):
-            self.assertTrue(old.get(key) == new.get(key), "%r differs:\n%.900r\n%.900r" % (key, old.get(key), new.get(key)))
-
-    @contextlib.contextmanager
-    def writing(self, server, batch, interval=0.004, backoff=8):
-        """Sends batch() every `interval` seconds, also while writes are rejected. Yields a list of round-trip times.
-
-        It also pauses for `backoff` round trips, so that an import can keep up on a slow host.
-        """
-        stopping, times = threading.Event(), []
-
-        def write():
-            with server.client() as c:
-                due = time.monotonic()
-                while not stopping.wait(due - time.monotonic()):
-                    commands, begun = batch(), time.monotonic()
-                    c.pipeline(commands)
-                    times.append(time.monotonic() - begun)
-                    due = max(due + interval, time.monotonic() + (backoff * times[-1] if backoff else -10 * interval))
-
-        writer = harness.Worker(write)
-        try:
-            yield times
-        finally:
-            stopping.set()
-            writer.finish()
-
-    def fill(self, command, count, padding):
-        """Runs `command`, which is a list of Lua arguments that may use `i` and `member`, for each element."""
-        script = "for i = tonumber(ARGV[1]), tonumber(ARGV[2]) do local member = ARGV[3] .. i; redis.call(%s) end" % command
-        for first in range(1, count + 1, 100000):
-            self.source("EVAL", script, 0, first, min(first + 99999, count), padding)
-
+class Leaderboard(Transfer):
     def leaderboard(self, members, padding, rate):
         """Returns the longest pause of the cutover in milliseconds."""
         self.fill("'ZADD', 'leaderboard', i, member", members, padding)
@@ -175,7 +73,7 @@ class Transfer:
         with self.writing(self.source, batch, 0.01, backoff=0) as times:
             before, begun = sent(), time.monotonic()
             first = self.finish(self.start("--no-follow"), 0, 800)
-            output = self.finish(self.start("--switch"), 0, 800)
+            output = self.finish(self.start("--switch", "--skip-verify"), 0, 800)
             took, batches, traffic = time.monotonic() - begun, len(times), sent() - before
         changes = int(self.source.info("replication")["master_repl_offset"])
         paused = max(map(int, re.findall(r"(?:paused for|pausing writes for) (\d+)ms", output)))
@@ -187,7 +85,7 @@ class Transfer:
         return paused
 
 
-class Live(Transfer, harness.ProxyTest):
+class Live(Leaderboard, harness.ProxyTest):
     PRIMARIES = 2
 
     def setUp(self):
@@ -211,7 +109,7 @@ class Live(Transfer, harness.ProxyTest):
         with self.writing(self.source, batch):
             self.run_cli(0, "--switch")
         self.assert_equal()
-        self.assertEqual(self.source.calls("hlen"), 1, "the hash was copied again")
+        self.assertEqual(self.source.calls("hlen"), 2, "the hash was not copied once and compared once")
 
     def test_large_stream_is_copied_in_parts_while_clients_use_it(self):
         self.fill("'XADD', 'events', i .. '-1', 'f', member", 9000, "v" * 4000)
@@ -317,7 +215,7 @@ class Live(Transfer, harness.ProxyTest):
     def test_stalled_source_and_second_import(self):
         follower = self.start()
         self.wait_copied("first")
-        self.assertIn("Another import is using", self.run_cli(1, "--switch"))
+        self.assertIn("Another import is using", self.run_cli(1, "--no-follow"))
         self.source.freeze()
         wait_until(lambda: "Waiting for %s, which has not responded" % self.source.addr in follower.output(), 30)
         self.source.thaw()
@@ -424,7 +322,7 @@ class Live(Transfer, harness.ProxyTest):
 
 @pytest.mark.slow
 @pytest.mark.release_only
-class FullSize(Transfer, harness.ProxyTest):
+class FullSize(Leaderboard, harness.ProxyTest):
     PRIMARIES = 2
     NODE_TIMEOUT = 300000  # DEBUG DIGEST-VALUE blocks a node
     TEST_TIMEOUT = 900
@@ -464,7 +362,7 @@ class Faults(Transfer, unittest.TestCase):
         """Starts an import that replays the counter's next change. A write during the scan would cause another copy."""
         self.source("SET", "counter", 1)
         follower = self.start(*args)
-        wait_until(lambda: self.primary("EXISTS", "counter"), 60, "the scan to copy the counter")
+        self.wait_output(follower, "Ready to cut over")
         self.wait_copied("first")
         return follower
 

@@ -1,0 +1,293 @@
+"""One continuous run of keyway-cli import: its verification, the operator's requests, and its effects on the source."""
+
+import json
+import os
+import random
+import signal
+import subprocess
+
+import pytest
+
+import command_generator
+import harness
+from command_comparison import sample_payloads, specs_of
+from harness import ReplyError, wait_until
+from import_harness import Transfer
+
+READY, REPAIR = "Ready to cut over", "Copying key"
+
+
+class ImportTest(Transfer, harness.ProxyTest):
+    PRIMARIES = 2
+
+    def setUp(self):
+        self.cluster.flush()
+        self.prepare()
+
+    def follow(self, *args, **kw):
+        process = self.start(*args, **kw)
+        self.wait_output(process, READY)
+        return process
+
+    def require(self, command):
+        if self.source("COMMAND", "INFO", command) == [None]:
+            self.skipTest("the server lacks " + command)
+
+    def send(self, *lines):
+        with self.source.client() as c:
+            self.assertNoErrors(c.pipeline([line.split() for line in lines]))
+
+    def switch(self, follower, *args):
+        output = self.run_cli(0, "--switch", *args)
+        self.finish(follower, 0)
+        self.assert_equal()
+        return output
+
+
+class OneRun(ImportTest):
+    @pytest.mark.core
+    def test_cut_over_and_go_back_on_a_terminal(self):
+        keyboard, terminal = os.openpty()
+        for fd in (keyboard, terminal):
+            self.addCleanup(os.close, fd)
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "CONFIG", "SET", "min-replicas-to-write", 0)
+        with self.writing(self.source, lambda: [("INCR", "orders")]):
+            run = self.follow(terminal=terminal)
+            os.write(keyboard, b"switch later\n")
+            self.wait_output(run, "Type 'switch'")
+            self.wait_copied("still writable")
+            os.write(keyboard, b"switch\n")
+            self.wait_output(run, "type 'reverse'")
+        self.assert_equal()
+        self.assertError(self.source.client()("INCR", "orders"), "NOREPLICAS")
+        self.client().ok("SET", "newer", 1)
+        os.write(keyboard, b"reverse\n")
+        self.wait_output(run, READY, 2)
+        os.write(keyboard, b"switch now\n")
+        self.assertEqual(self.finish(run, 0).count("are equal"), 3)
+        self.assert_equal()
+        self.assertEqual(self.source("INCR", "newer"), 2)
+
+    @pytest.mark.core
+    def test_verify_says_yes_or_no_while_clients_write(self):
+        r, new = random.Random(harness.SEED), self.client()
+        self.fill("'ZADD', 'board', i, member", 2000, "player:")
+        self.fill("'SET', member, i", 1000, "count:")
+        self.send("XGROUP CREATE events g 0 MKSTREAM", "SET cold 1", "SET hot 1")
+
+        def batch():
+            n = r.randrange(1000)
+            return [("INCR", "hot"), ("INCR", "count:%d" % n), ("ZINCRBY", "board", 7, "player:%d" % n), ("PFADD", "seen", r.random()),
+                    ("SET", "brief:%d" % n, 1, "PX", 20), ("XADD", "events", "*", "n", n), ("XREADGROUP", "GROUP", "g", "c", "STREAMS", "events", ">")]  # fmt: skip
+
+        with self.writing(self.source, batch):
+            follower = self.follow()
+            self.run_cli(0, command="import verify")
+            self.assertNotIn(REPAIR, follower.output())
+            self.assertNoErrors(new.pipeline([("ZADD", "board", 1e9, "intruder"), ("DEL", "cold"), ("SET", "extra", 1)]))
+            output = self.run_cli(3, command="import verify")
+            for text in ("board: its value", "cold: it is missing", "extra: it exists only", "differs in 3 keys"):
+                self.assertIn(text, output)
+            self.assertEqual(new("MGET", "cold", "extra"), [None, b"1"])
+            self.assertIn("--reverse", self.switch(follower))
+        self.assertEqual(follower.output().count(REPAIR), 3, follower.output())
+
+    def test_keyway_is_changed_while_the_import_waits(self):
+        self.send("MSET a 1 b 2")
+        follower = self.follow()
+        self.client().ok("FLUSHALL")
+        output = self.switch(follower, "--json")
+        self.assertTrue(json.loads(output[output.index("{") :])["switched"])
+
+    def test_no_cutover_while_a_key_keeps_differing(self):
+        self.send("SET a 1")
+        self.run_cli(0, "--no-follow")
+        with self.writing(self.proxy, lambda: [("INCR", "a")], backoff=0):
+            self.assertIn("Cannot verify key a", self.run_cli(1, "--switch"))
+        self.assertEqual(self.source.calls("client|pause"), 0)
+
+    def test_canceled_request_does_not_cut_over(self):
+        follower = self.follow()
+        follower.send_signal(signal.SIGSTOP)
+        request = self.start("--switch")
+        self.wait_output(request, "Waiting for the running import")
+        request.terminate()
+        request.wait()
+        follower.send_signal(signal.SIGCONT)
+        self.run_cli(0, command="import verify")
+        self.wait_copied("still writable")
+
+    def test_checks(self):
+        self.source("CONFIG", "SET", "repl-backlog-size", "1mb")
+        self.source("SETRANGE", "large", 20 << 20, "x")
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0)
+            node("CONFIG", "SET", "maxmemory", 1)
+        self.assertRegex(self.run_cli(1), r"(?s)the shards have only.*repl-backlog-size 64mb")
+
+    def test_replica_reads_cannot_verify(self):
+        new = self.client()
+        self.addCleanup(new, "CONFIG", "SET", "read-from", "primary")
+        new.ok("CONFIG", "SET", "read-from", "replica")
+        self.assertIn("reads from replicas", self.run_cli(1, "--switch"))
+
+    def test_restarts_are_explained(self):
+        self.send("SET a 1", "CONFIG SET repl-backlog-size 16384")
+        self.assertNotIn("all keys again", self.run_cli(0, "--no-follow"))
+        for cause, reason in (
+            (lambda: self.fill("'SET', 'a', member", 30, "x" * 20000), "backlog holds only 16.*CONFIG SET repl-backlog-size 64mb"),
+            (lambda: self.send("DEBUG CHANGE-REPL-ID"), "new replication history"),
+            (self.cluster.flush, "database 0 on .* is empty"),
+            (lambda: self.send("SWAPDB 0 1"), "ran the command 'SWAPDB'"),
+            (self.source.restart, "has restarted"),
+        ):
+            cause()
+            self.assertRegex(self.run_cli(0, "--no-follow"), "Copying all keys again, because .*" + reason)
+            self.assertEqual(self.source.info("stats")["sync_full"], "1")
+            self.assert_equal()
+
+    def test_vector_sets(self):
+        self.require("VRANGE")
+        self.fill("'VADD', 'vectors', 'VALUES', 3, i, i % 7, 1, member, 'SETATTR', '{}'", 450, "v")
+        self.run_cli(0, "--no-follow")
+        self.run_cli(0, command="import verify")
+        for change in (("VSETATTR", "vectors", "v99", '{"a":1}'), ("VADD", "vectors", "VALUES", 3, 0, 0, 1, "v99", "SETATTR", "{}")):
+            self.client().ok(*change)
+            self.assertIn("vectors: its value differs", self.run_cli(3, command="import verify"))
+        self.run_cli(0, "--switch")
+        self.run_cli(0, command="import verify")
+
+
+class Source(ImportTest):
+    @pytest.mark.core
+    def test_no_fork_no_acknowledgment_and_no_delayed_shutdown(self):
+        self.send("CONFIG SET repl-diskless-sync-delay 60 shutdown-timeout 600")
+        follower = self.follow()
+        self.assertEqual(self.source.info("stats")["total_forks"], "0")
+        with self.source.client() as c:
+            self.assertEqual(c.pipeline([("SET", "a", 1), ("WAIT", 1, 1200)])[1], 0)
+        self.source.proc.terminate()
+        self.source.proc.wait(20)
+        self.assertIn("is shutting down", self.finish(follower, 1))
+
+    def test_source_without_diskless_sync_saves_nothing(self):
+        self.send("CONFIG SET repl-diskless-sync no")
+        self.follow()
+        self.assertNotIn("target: disk", harness.processes.read_logs([self.source.log_path]))
+
+    def test_import_does_not_stand_in_for_a_replica(self):
+        replica = harness.Server().start()
+        self.addCleanup(replica.kill)
+        replica("REPLICAOF", *self.source.addr.split(":"))
+        self.send("CONFIG SET min-replicas-to-write 1")
+        wait_until(lambda: self.source.info("replication")["min_slaves_good_slaves"] == "1")
+        follower = self.follow()
+        replica.kill()
+        self.assertIn("too few replicas", self.finish(follower, 1))
+        self.assertError(self.source.client()("SET", "a", 1), "NOREPLICAS")
+
+    def test_sentinel_does_not_record_the_import(self):
+        port, path = harness.free_port(), os.path.join(self.directory, "sentinel.conf")
+        with open(path, "w") as file:
+            file.write("port %d\nsentinel monitor old %s 1\n" % (port, self.source.addr.replace(":", " ")))
+        sentinel = subprocess.Popen([self.source.program, path, "--sentinel"], stdout=subprocess.DEVNULL)
+        self.addCleanup(sentinel.wait)
+        self.addCleanup(sentinel.kill)
+        wait_until(lambda: self.source("PUBSUB", "NUMSUB", "__sentinel__:hello")[1])
+        self.follow()
+        with harness.Client(port) as c:
+            c.ok("SENTINEL", "DEBUG", "INFO-PERIOD", 100)
+            wait_until(lambda: "slave0:" in repr(c.ok("SENTINEL", "INFO-CACHE", "old")))
+            self.assertEqual(c.ok("SENTINEL", "REPLICAS", "old"), [])
+
+
+class Writes(command_generator.Generator):
+    """Generates every command with keys that the server describes, and keeps their random effects."""
+
+    def repairs(self, step):
+        return []
+
+    def key_for(self, spec):
+        if spec.group in ("array", "module") and self.r.random() < 0.9:
+            return "{%s}%s" % (self.tag, spec.group)
+        return super().key_for(spec)
+
+    def batch(self):
+        self.new_tag()
+        names = [n for n in self.keyed if self.specs.callable[n].args and ("write" in self.specs.callable[n].flags or n == "eval")]
+        names += [n for n in names if self.specs.callable[n].group == "stream"] * 3  # they have the most forms
+        self.r.shuffle(names)
+        vectors = [["VADD", "vectors", "VALUES", 2, self.r.random(), 1, self.r.randrange(5)], ["VREM", "vectors", self.r.randrange(5)]]
+        return [step.argv for name in names for step in self.single(name)] + vectors
+
+
+class Replay(ImportTest):
+    """These compare before any verification, so that no repair hides a wrong replay."""
+
+    def test_trim_with_limit_is_replayed(self):
+        self.fill("'XADD', 'events', '*', 'f', member", 900, "v")
+        follower, dumps = self.follow("--skip-verify"), self.source.calls("dump")
+        self.send("XADD events MAXLEN ~ 5 LIMIT 200 * limit 1", "XTRIM events MAXLEN ~ 5 LIMIT 100")
+        self.switch(follower)
+        self.assertEqual(self.source.calls("dump"), dumps)
+
+    def test_idempotent_producers(self):
+        self.require("XIDMPRECORD")
+        self.send("XADD manual * f 0", "XADD auto * f 0", "SET marker0 0", "SET marker1 0")
+        follower, dumps = self.follow("--skip-verify"), self.source.calls("dump")
+        for n in range(2):
+            calls = ["XADD manual IDMP 7 %d * f 1" % n, "XADD auto IDMPAUTO limit * g %d" % n]
+            self.send(*calls * 2)
+            self.wait_copied("marker%d" % n)
+        self.assertEqual(self.source.calls("dump"), dumps)
+        self.switch(follower)
+        self.assertNoErrors(self.client().pipeline([call.split() for call in calls]))  # duplicates
+        self.assert_equal()
+
+    def test_unreplicated_removal_of_a_pending_entry(self):
+        self.require("XDELEX")
+        self.send("XADD s 1-1 f 1", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >", "XTRIM s MAXLEN 0")
+        follower = self.follow("--skip-verify")
+        self.send("XDELEX s DELREF IDS 1 1-1")
+        self.switch(follower)
+
+    def test_renamed_and_unknown_commands(self):
+        path = os.path.join(self.directory, "renamed.conf")
+        with open(path, "w") as file:
+            file.write("rename-command FLUSHDB wipe\nrename-command MOVE shift\n")
+        self.prepare({"include": path})
+        self.send("MSET a 1 b 2")
+        self.run_cli(0, "--no-follow")
+        for commands, text in ((["shift a 1"], "have been copied"), (["wipe", "SET c 1"], "ran the command 'flushdb'"),
+                               (["ACL SETUSER default -command", "wipe"], "ran an unknown command")):  # fmt: skip
+            self.send(*commands)
+            self.assertIn(text, self.run_cli(0, "--no-follow"))
+            self.assert_equal()
+
+    def test_random_commands_of_every_kind(self):
+        """Compares after every few commands, because a later copy of the key would hide a wrong replay."""
+        c = self.source.client()
+        self.addCleanup(c.close)
+
+        def keys_of(argv):
+            reply = c("COMMAND", "GETKEYS", *argv)
+            return [] if isinstance(reply, ReplyError) else reply
+
+        generator = Writes(harness.SEED, specs_of(self.source), 2, keys_of, sample_payloads(self.source), False)
+        for _ in range(10 * harness.SIZE):
+            commands = generator.batch()
+            c.pipeline([step.argv for kind in command_generator.ALL_TYPES for step in generator.fill(kind)])
+            for at in range(0, len(commands), 25):
+                self.run_cli(0, "--no-follow")
+                self.assert_equal(exact=False)
+                with self.source.client() as writer:  # A transaction never blocks, and some calls get two replies.
+                    writer.send(b"".join(harness.encode(*argv) for call in commands[at : at + 25] for argv in (["MULTI"], call, ["EXEC"])))
+                    writer.cmd("ECHO", "end of batch")
+                    while writer.read() != b"end of batch":
+                        pass
+                for key, ttl in zip(keys := c.ok("KEYS", "*"), c.pipeline([("PTTL", key) for key in keys])):
+                    if 0 <= ttl < 600000:
+                        c.ok("PEXPIRE", key, 3600000)
+        self.assertNotIn(REPAIR, self.run_cli(0, "--switch"))
+        self.assert_equal(exact=False)
