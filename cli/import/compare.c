@@ -245,7 +245,12 @@ static bool fields_equal(const redisReply *source, const redisReply *copy, const
     return true;
 }
 
-/* ---- Vector sets. RESTORE renumbers the nodes of their graphs, so the payloads differ. */
+/* ---- Vector sets. Their DUMP payloads change with each RESTORE. */
+
+/* Redis does not replicate a VADD that replaces an element, but this number in VINFO includes it. */
+static long long count_insertions(const redisReply *info) {
+    return kw_redis_map_int(info, "hnsw-max-node-uid", 0);
+}
 
 static bool vectors_equal(struct kw_import_key *key, struct pair *pair, const redisReply *names) {
     bool same = true;
@@ -264,6 +269,12 @@ static bool vector_sets_equal(struct kw_import_key *key, struct pair *pair) {
     struct kw_str start = {0};
     bool same = ASK(pair, key, "VINFO %b", 0) && fields_equal(pair->source, pair->copy, fields);
     long long size = kw_redis_map_int(pair->source, "size", 0);
+    if (key->insertions != 0 && key->insertions != count_insertions(pair->source)) {
+        add_doubt(key, KW_IMPORT_CHANGING);
+        key->mismatches = 0;
+    }
+    key->insertions = count_insertions(pair->source);
+    key->is_vector_set = true;
     kw_str_append_text(&start, "-");
     for (bool more = true; same && more;) {
         redisReply *names = kw_import_ask_source(key->source, key->from, "VRANGE %b %b + %d", key->name, key->len,
@@ -280,6 +291,7 @@ static bool vector_sets_equal(struct kw_import_key *key, struct pair *pair) {
         same = check_reply(key, names) && vectors_equal(key, pair, names);
         freeReplyObject(names);
     }
+    kw_import_set_add(&key->source->unreplicated, key)->insertions = same ? key->insertions : 0;
     kw_str_deinit(&start);
     return same;
 }
@@ -329,24 +341,13 @@ static const char *stream_difference(struct kw_import_key *key, struct pair *pai
     return difference;
 }
 
-/* A key that is no longer a stream has no groups on either side. */
-void kw_import_compare_pending(struct kw_import_key *const *keys, unsigned count) {
+/* Redis does not replicate XDELEX DELREF of a trimmed entry. That only removes pending entries, so counts reveal it. */
+static bool pending_counts_equal(const struct pair *groups) {
     static const char *const fields[] = {"name", "pending", NULL};
-    struct pair pair = {0};
-    for (unsigned i = 0; i < count; i++) {
-        keys[i]->doubt = KW_IMPORT_CERTAIN;
-        SEND(keys[i], "XINFO GROUPS %b", 0);
-    }
-    for (unsigned i = 0; i < count; i++) {
-        bool same = receive(&pair, keys[i]) || keys[i]->doubt == KW_IMPORT_CHANGING;
-        size_t groups = kw_redis_len(pair.source);
-        same = same && groups == kw_redis_len(pair.copy);
-        for (size_t j = 0; same && j < groups; j++)
-            same = fields_equal(pair.source->element[j], pair.copy->element[j], fields);
-        keys[i]->mismatch = same ? NULL : "its pending entries differ";
-        if (same && groups > 0) (void)kw_import_set_add(&keys[i]->source->streams, keys[i]);
-    }
-    pair_free(&pair);
+    bool same = kw_redis_len(groups->source) == kw_redis_len(groups->copy);
+    for (size_t i = 0; same && i < kw_redis_len(groups->source); i++)
+        same = fields_equal(groups->source->element[i], groups->copy->element[i], fields);
+    return same;
 }
 
 /* ---- Keys */
@@ -395,6 +396,7 @@ static void receive_summary(struct kw_import_key *key, struct pair *pair, struct
     if (a >= 0 && a < soon_ms) add_doubt(key, KW_IMPORT_CHANGING);
     if (a != b && !is_close && finding->difference == NULL) finding->difference = "its TTL differs";
     finding->is_small = receive(pair, key) && finding->difference == NULL && !is_missing &&
+                        strcmp(finding->type, "vectorset") != 0 &&
                         kw_redis_int(pair->source, 0) + kw_redis_int(pair->copy, 0) < 2LL * DUMP_BYTES;
 }
 
@@ -420,8 +422,29 @@ void kw_import_compare(struct kw_import_key *const *keys, unsigned count) {
         if (key->mismatch == NULL && !findings[i].is_equal)
             key->mismatch = value_difference(key, &pair, findings[i].type);
         if (key->source->has_xdelex && strcmp(findings[i].type, "stream") == 0)
-            (void)kw_import_set_add(&key->source->streams, key);
+            (void)kw_import_set_add(&key->source->unreplicated, key);
     }
     pair_free(&pair);
     kw_free(findings);
+}
+
+void kw_import_compare_unreplicated(struct kw_import_key *const *keys, unsigned count) {
+    struct kw_import_key *others[KW_IMPORT_PAGE];
+    unsigned other_count = 0;
+    struct pair pair = {0};
+    for (unsigned i = 0; i < count; i++) SEND(keys[i], keys[i]->is_vector_set ? "VINFO %b" : "XINFO GROUPS %b", 0);
+    for (unsigned i = 0; i < count; i++) {
+        struct kw_import_key *key = keys[i];
+        key->mismatch = NULL;
+        if (!receive(&pair, key) ||
+            (key->is_vector_set && (key->insertions == 0 || key->insertions != count_insertions(pair.source))))
+            others[other_count++] = key;
+        else if (!key->is_vector_set && !pending_counts_equal(&pair))
+            key->mismatch = "its pending entries differ";
+        else if (kw_redis_len(pair.source) > 0)
+            kw_import_set_add(&key->source->unreplicated, key)->insertions = key->insertions;
+        key->insertions = 0;
+    }
+    pair_free(&pair);
+    kw_import_compare(others, other_count);
 }

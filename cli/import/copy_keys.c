@@ -215,8 +215,9 @@ static void handle_reply(struct kw_rebuild *job) {
 /* Runs once the target has acknowledged the entire key. */
 static void on_written(struct kw_rebuild *job) {
     struct kw_import_key *key = job->key, *own = tracked(key);
-    if (key->source->has_xdelex && (job->only_groups || job->is_stream))
-        (void)kw_import_set_add(&key->source->streams, key);
+    kw_import_set_remove(&key->source->unreplicated, key);
+    if (key->is_vector_set || (key->source->has_xdelex && (job->only_groups || job->is_stream)))
+        (void)kw_import_set_add(&key->source->unreplicated, key);
     if (job->only_groups) return;
     key->source->copied++;
     kw_import_set_remove(&key->source->rejected, key);

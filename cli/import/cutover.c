@@ -189,7 +189,7 @@ static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_im
     if (!settle(job, kw_import_verify_busy, deadline_ms)) return false;
     if (check != NULL) check(job);
     while (changed < job->count && !kw_import_failed(job)) (void)reject_writes(&job->sources[changed++]);
-    if (!kw_import_failed(job) && settle(job, kw_import_verify_streams, kw_clock_ms() + SWITCH_MS) &&
+    if (!kw_import_failed(job) && settle(job, kw_import_verify_unreplicated, kw_clock_ms() + SWITCH_MS) &&
         kw_import_confirm(job, CONFIRM_MS))
         return true;
     while (changed > 0) restore_settings(&job->sources[--changed]);

@@ -20,6 +20,9 @@ enum {
 /* DUMP types from 22 on are hashes with field TTLs or unknown, except for newer streams and arrays. */
 enum { DUMP_OLD_STREAM = 21, DUMP_FIRST_FIELD_TTLS = 22, DUMP_STREAM = 26, DUMP_ARRAY = 28 };
 
+/* A module type, followed by the start of its name, "vectorset", at six bits per character. */
+#define DUMP_VECTOR_SET "\x07\x81\xbd\xe7\x2d\xa2\xbb\x1e"
+
 struct kw_rebuild_type {
     const char *name;
     kw_rebuild_handler *handler;
@@ -114,6 +117,7 @@ static void on_dump(struct kw_rebuild *job, const redisReply *payload) {
     unsigned type = (unsigned char)payload->str[0];
     struct kw_str out = {0};
     bool is_absolute = key->source->expires_at && ttl_ms > 0;
+    job->key->is_vector_set = kw_starts_with(payload->str, payload->len, DUMP_VECTOR_SET);
     job->is_stream = type == DUMP_OLD_STREAM || type >= DUMP_STREAM;
     job->has_field_ttls = type >= DUMP_FIRST_FIELD_TTLS && (type < DUMP_STREAM || type > DUMP_ARRAY);
     job->has_written = true;
@@ -277,6 +281,7 @@ static void on_type(struct kw_rebuild *job, const redisReply *reply) {
 void kw_rebuild_start(struct kw_rebuild *job) {
     KW_ASSERT(!job->has_written && job->read.len == 0);
     const struct kw_import_key *key = job->key;
+    job->key->is_vector_set = false;
     job->batch = 1;
     if (job->only_groups)
         kw_rebuild_read(job, kw_rebuild_group_counters, "XINFO GROUPS %b", key->name, key->len);

@@ -94,7 +94,7 @@ static void tick(struct kw_import_job *job) {
 static bool is_ready_for_cutover(struct kw_import_job *job) {
     if (!kw_import_confirm(job, CONFIRM_MS)) return false;
     (void)kw_import_verify_busy(job);
-    (void)kw_import_verify_streams(job);
+    (void)kw_import_verify_unreplicated(job);
     kw_import_queue_postponed(job);
     for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
     uint64_t begun_ms = kw_clock_ms();
@@ -177,8 +177,10 @@ static bool finish(struct kw_import_job *job) {
 
 /* Each request gets a new verdict, because a client may have written to the target while the job was waiting. */
 static void poll_requests(struct kw_import_job *job) {
-    if (!kw_import_requests_poll(job) || job->request.skips_verify) return;
     struct kw_import_verification *all = &job->verification;
+    if (!kw_import_requests_poll(job)) return;
+    if (all->verdict == KW_IMPORT_DIFFERENT) job->request.skips_verify = false;
+    if (job->request.skips_verify) return;
     if (job->request.action == KW_IMPORT_VERIFY || all->verdict != KW_IMPORT_VERIFYING || !all->repairs)
         all->verdict = KW_IMPORT_UNVERIFIED;
     job->is_ready = false;
@@ -250,7 +252,8 @@ void kw_import_job_run(struct kw_import_job *job) {
         retry_at_ms = kw_clock_ms() + wait_ms;
     }
     bool was_following = job->request.action != KW_IMPORT_SWITCH && !options->no_follow && !kw_import_failed(job);
-    if (was_following) job->complete = update_mapping(job) && finish(job);
+    if (was_following && job->verification.verdict != KW_IMPORT_DIFFERENT)
+        job->complete = update_mapping(job) && finish(job);
     kw_import_clear_progress(job);
     restart_if_needed(job);
     if (!job->in_doubt && job->pipeline.count == 0) job->writers.proxy[0] = '\0';

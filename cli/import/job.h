@@ -68,6 +68,8 @@ struct kw_import_key {
     const char *mismatch; /* static; the result of the last comparison, or NULL if both sides were equal */
     enum kw_import_doubt doubt;
     uint8_t mismatches, changes; /* comparisons that ended as KW_IMPORT_CERTAIN and as KW_IMPORT_CHANGING */
+    bool is_vector_set;
+    long long insertions; /* into that vector set on the source before its last comparison, or 0 */
     uint64_t recheck_ms;
 
     const char *name, *copy; /* the names on the source and on the target; both point into `bytes` */
@@ -176,10 +178,10 @@ struct kw_import {
     struct kw_import_set postponed; /* streams whose copies lack records of XADD IDMPAUTO */
     struct kw_import_set suspects;  /* they did not match their copies, and will be compared again */
     struct kw_import_set busy;      /* they changed during every comparison, so the cutover compares them */
-    struct kw_import_set streams;   /* with `has_xdelex`: those that may have consumer groups */
-    uint64_t functions;             /* hash of the libraries that were last copied, or 0 */
-    long long min_replicas;         /* the source's 'min-replicas-to-write' when the cutover began */
-    bool lag_was_zero;              /* likewise, its 'min-replicas-max-lag' was 0 */
+    struct kw_import_set unreplicated; /* streams and vector sets, which can change without replication */
+    uint64_t functions;                /* hash of the libraries that were last copied, or 0 */
+    long long min_replicas;            /* the source's 'min-replicas-to-write' when the cutover began */
+    bool lag_was_zero;                 /* likewise, its 'min-replicas-max-lag' was 0 */
     enum kw_import_phase phase;
     unsigned scanned; /* the phase's position: an index into `links` or the job's `targets`, and a cursor */
     char cursor[24];
@@ -329,8 +331,8 @@ bool kw_import_await_word(const char *word);
 
 typedef void kw_import_compare_fn(struct kw_import_key *const *keys, unsigned count);
 kw_import_compare_fn kw_import_compare;
-/* Compares only the numbers of pending entries. Adds the equal keys that have consumer groups to `streams`. */
-kw_import_compare_fn kw_import_compare_pending;
+/* Looks only for unreplicated changes. Adds the equal keys that can still have those to `unreplicated`. */
+kw_import_compare_fn kw_import_compare_unreplicated;
 
 /* ---- Verifying a running job (verify.c) */
 
@@ -340,9 +342,9 @@ void kw_import_verify_begin(struct kw_import_job *job, bool repairs);
 bool kw_import_verify_step(struct kw_import_job *job);
 /* Prints the verdict. Returns an enum kw_exit. */
 int kw_import_verify_report(const struct kw_import_job *job, bool json);
-/* These compare `busy` and `streams`, and queue keys that differ. They return true if all are equal. */
+/* These compare `busy` and `unreplicated`, and queue keys that differ. They return true if all are equal. */
 bool kw_import_verify_busy(struct kw_import_job *job);
-bool kw_import_verify_streams(struct kw_import_job *job);
+bool kw_import_verify_unreplicated(struct kw_import_job *job);
 
 /* ---- Jobs that write nothing (verify.c, dry_run.c). The second of each pair returns an enum kw_exit. */
 

@@ -19,6 +19,7 @@ static struct kw_import_key *key_alloc(const struct kw_import_key *from) {
     key->database = from->database;
     key->into = from->into;
     key->is_late = from->is_late;
+    key->is_vector_set = from->is_vector_set;
     key->len = from->len;
     key->copy_len = from->copy_len;
     key->bytes[0] = (char)from->database;
@@ -218,6 +219,6 @@ void kw_import_remap(struct kw_import_job *job, unsigned long long mapping) {
         remap_set(&job->sources[i].postponed);
         remap_set(&job->sources[i].suspects);
         remap_set(&job->sources[i].busy);
-        remap_set(&job->sources[i].streams);
+        remap_set(&job->sources[i].unreplicated);
     }
 }

@@ -50,7 +50,7 @@ static void clear_keys(struct kw_import *import) {
     kw_import_set_clear(&import->postponed);
     kw_import_set_clear(&import->suspects);
     kw_import_set_clear(&import->busy);
-    kw_import_set_clear(&import->streams);
+    kw_import_set_clear(&import->unreplicated);
 }
 
 void kw_import_close(struct kw_import *import) {

@@ -39,6 +39,7 @@ static void keep(struct kw_import_set *set, const struct kw_import_key *key) {
     own->mismatch = key->mismatch;
     own->doubt = key->doubt;
     own->mismatches = key->mismatches;
+    own->insertions = key->insertions;
     own->changes = key->changes;
     own->recheck_ms = kw_clock_ms() + RECHECK_MS;
 }
@@ -196,23 +197,22 @@ bool kw_import_verify_busy(struct kw_import_job *job) {
     return same;
 }
 
-/* Before the pause, a stream in doubt can wait. A new copy adds the stream to the set again. */
-static void check_pending(struct kw_import_key *const *keys, unsigned count) {
-    compare(kw_import_compare_pending, keys, count);
+/* Before the pause, a key in doubt can wait. A new copy adds the key to the set again. */
+static void check_unreplicated(struct kw_import_key *const *keys, unsigned count) {
+    compare(kw_import_compare_unreplicated, keys, count);
     for (unsigned i = 0; i < count; i++) {
         if (keys[i]->mismatch == NULL) continue;
         if (keys[i]->doubt == KW_IMPORT_CERTAIN || keys[i]->source->job->deadline_ms != 0)
             kw_import_invalidate(keys[i], false);
         else
-            (void)kw_import_set_add(&keys[i]->source->streams, keys[i]);
+            (void)kw_import_set_add(&keys[i]->source->unreplicated, keys[i]);
     }
 }
 
-/* Redis does not replicate XDELEX DELREF of a trimmed entry. That only removes pending entries, so counts reveal it. */
-bool kw_import_verify_streams(struct kw_import_job *job) {
+bool kw_import_verify_unreplicated(struct kw_import_job *job) {
     bool same = true;
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++)
-        same = recheck(job, &import->streams, import->streams.table.count, check_pending) &&
+        same = recheck(job, &import->unreplicated, import->unreplicated.table.count, check_unreplicated) &&
                import->changed.first == NULL && same;
     return same;
 }

@@ -52,7 +52,8 @@ class ImportDatabases(harness.ProxyTest):
         in_database(self.source, 3, "MOVE", "only in 3", 4)
         in_database(self.source, 0, "COPY", "same name", "copied", "DB", 5)
         in_database(self.source, 15, "DEL", "same name", "only in 15")
-        summary = json.loads(self.run_import(0, "--switch", "--json"))
+        output = self.run_import(0, "--switch", "--json")  # includes standard error
+        summary = json.loads(output[output.index("{") :])
         self.assertEqual((summary["keys"], summary["switched"]), (6, True))
         self.assertEqual(self.contents(self.proxy), {**self.contents(self.source), (9, b"another application"): [b"1", -1]})
 

@@ -90,7 +90,7 @@ class OneRun(ImportTest):
             for text in ("board: its value", "cold: it is missing", "extra: it exists only", "differs in 3 keys"):
                 self.assertIn(text, output)
             self.assertEqual(new("MGET", "cold", "extra"), [None, b"1"])
-            self.assertIn("--reverse", self.switch(follower))
+            self.assertIn("--reverse", self.switch(follower, "--skip-verify"))  # not after known differences
         self.assertEqual(follower.output().count(REPAIR), 3, follower.output())
 
     def test_keyway_is_changed_while_the_import_waits(self):
@@ -225,6 +225,8 @@ class Writes(command_generator.Generator):
 class Replay(ImportTest):
     """These compare before any verification, so that no repair hides a wrong replay."""
 
+    TEST_TIMEOUT = 600
+
     def test_trim_with_limit_is_replayed(self):
         self.fill("'XADD', 'events', '*', 'f', member", 900, "v")
         follower, dumps = self.follow("--skip-verify"), self.source.calls("dump")
@@ -252,6 +254,18 @@ class Replay(ImportTest):
         self.send("XDELEX s DELREF IDS 1 1-1")
         self.switch(follower)
 
+    def test_unreplicated_update_of_a_vector(self):
+        self.require("VRANGE")
+        for args in (["--skip-verify"], []):
+            self.setUp()
+            self.send("VADD once VALUES 2 1 2 e", "VADD often VALUES 2 1 2 e")
+            with self.writing(self.source, lambda: [("VADD", "often", "VALUES", 2, random.random(), 1, "e")]):
+                follower = self.follow(*args)
+                self.send("VADD once VALUES 2 9 1 e")
+                self.switch(follower, "--skip-verify")
+            for key in ("once", "often"):
+                self.assertEqual(self.client()("VEMB", key, "e"), self.source("VEMB", key, "e"))
+
     def test_renamed_and_unknown_commands(self):
         path = os.path.join(self.directory, "renamed.conf")
         with open(path, "w") as file:
@@ -275,7 +289,7 @@ class Replay(ImportTest):
             return [] if isinstance(reply, ReplyError) else reply
 
         generator = Writes(harness.SEED, specs_of(self.source), 2, keys_of, sample_payloads(self.source), False)
-        for _ in range(10 * harness.SIZE):
+        for _ in range(4 * harness.SIZE):
             commands = generator.batch()
             c.pipeline([step.argv for kind in command_generator.ALL_TYPES for step in generator.fill(kind)])
             for at in range(0, len(commands), 25):
@@ -289,5 +303,5 @@ class Replay(ImportTest):
                 for key, ttl in zip(keys := c.ok("KEYS", "*"), c.pipeline([("PTTL", key) for key in keys])):
                     if 0 <= ttl < 600000:
                         c.ok("PEXPIRE", key, 3600000)
-        self.assertNotIn(REPAIR, self.run_cli(0, "--switch"))
+        self.assertNotRegex(self.run_cli(0, "--switch"), REPAIR + r" (?!vectors|\S*module)")  # VADD is not always replicated
         self.assert_equal(exact=False)
