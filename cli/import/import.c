@@ -6,7 +6,7 @@
 
 #include "cli/command/command.h"
 #include "cli/connect/redis_node.h"
-#include "cli/export/export.h"
+#include "cli/import/export.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
 #include "cluster/nodes/server_module.h"

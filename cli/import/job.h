@@ -133,8 +133,7 @@ struct kw_import_options {
     void (*inspect)(struct kw_import_key *const *keys, unsigned count);
     /* Optional. Runs before the first write, once the state is saved. */
     void (*prepare)(struct kw_import_job *job);
-    /* Runs once the copy is verified and the operator agrees, and every 10 seconds until it succeeds or fails the job.
-     */
+    /* Runs on request once the copy is verified, and every 10 seconds until it succeeds or fails the job. */
     bool (*cut_over)(struct kw_import_job *job);
     bool switches;     /* the operator has agreed in advance */
     bool no_follow;    /* without `switches`: stop once the job is in sync */
@@ -302,7 +301,7 @@ bool kw_import_job_await_target(struct kw_import_job *job);
  * job. */
 bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last);
 
-/* ---- Output (progress.c) */
+/* ---- Output (progress.c, outcome.c) */
 
 /* Prints a line of progress, unless it has just done so. */
 void kw_import_show_progress(struct kw_import_job *job);

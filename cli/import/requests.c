@@ -96,7 +96,7 @@ static bool is_trusted(int fd) {
 }
 
 bool kw_import_delegate(const struct kw_import_options *options, int *exit_code) {
-    bool verifies = options->inspect == kw_import_verify_page;
+    bool verifies = options->inspect != NULL;
     struct kw_import_request request = {verifies ? KW_IMPORT_VERIFY : KW_IMPORT_SWITCH, options->json, kw_cli.force,
                                         options->skips_offline, options->skips_verify};
     int fd = verifies || options->switches ? open_socket(options, false) : -1;

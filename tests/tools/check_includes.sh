@@ -53,7 +53,7 @@ cli/inspect
 cli/manage
 cli/local cli/lock cli/doctor
 cli/import
-cli/export cli/backup
+cli/backup
 cli
 
 meta/history/state meta/locks/state meta/locks/prefix/state

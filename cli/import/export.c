@@ -11,7 +11,7 @@
  *
  * A change of any other family can give a stored name another meaning. All keys are then copied again.
  */
-#include "cli/export/export.h"
+#include "cli/import/export.h"
 
 #include <stdio.h>
 
