@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/error.h"
 #include "raft/node.h"
 
 struct kw_reporter {
@@ -36,17 +35,12 @@ void kw_reporter_follow(struct kw_reporter *reporter) {
     reporter->link = kw_control_link_new(reporter->loop, &options);
 }
 
-int kw_reporter_command(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc,
-                        const char **argv) {
-    return reporter->link ? kw_control_link_command(reporter->link, fn, ctx, argc, argv, NULL) : KW_EUNREACHABLE;
-}
-
 void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote, unsigned inaccessible,
                       const char *problem) {
     char count[16];
     snprintf(count, sizeof(count), "%u", inaccessible);
     const char *argv[] = {"KEYWAY", "VOTE", reporter->self_id, vote->len ? vote->data : " ", count, problem};
-    (void)kw_reporter_command(reporter, NULL, NULL, KW_ARRAY_LEN(argv), argv);
+    if (reporter->link) (void)kw_control_link_command(reporter->link, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
 }
 
 struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret) {

@@ -22,8 +22,5 @@ void kw_reporter_follow(struct kw_reporter *reporter);
  */
 void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote, unsigned inaccessible,
                       const char *problem);
-/* Sends the leader any other command. Returns as kw_control_link_command does. */
-int kw_reporter_command(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc,
-                        const char **argv);
 /* Commands in flight get a NULL reply before this returns. */
 void kw_reporter_free(struct kw_reporter *reporter);

@@ -1,18 +1,24 @@
 /*
  * KEYWAY PROXY REPORT and REPORTS: traffic, slow commands and hot keys, which only the proxies know. While a status
- * page is open, the leader polls the proxies and caches each one's latest report in memory for a few seconds. A
- * follower fetches the reports from the leader. Nothing is sent while no page is open.
+ * page is open, a node polls the proxies that are connected to it, and caches each one's latest report in memory for a
+ * few seconds. A follower also fetches the reports of the other nodes, because the proxies may use any of them while
+ * there is no leader. Nothing is sent while no page is open.
+ *
+ * KEYWAY PROXY CULPRIT is sent unasked, while a slow command keeps blocking a Redis node.
  */
 #include <hiredis/hiredis.h>
+#include <stdio.h>
+#include <string.h>
 
 #include "base/alloc.h"
 #include "base/resp/json.h"
-#include "meta/failover/vote_sender.h"
+#include "cluster/nodes/control_link.h"
 #include "meta/status/status.h"
 
 enum {
     POLL_INTERVAL_MS = 400,
     REPORT_TTL_MS = 10 * 1000,
+    CULPRIT_TTL_MS = 3000,
     BYTES_MAX = 2 * 1024 * 1024, /* total; serializing the reports must not delay a heartbeat */
 };
 
@@ -20,15 +26,28 @@ struct report {
     struct kw_table_node node;
     struct kw_str id, bytes; /* owned */
     uint64_t at_ms;
+    bool is_fetched; /* from another node; it is not passed on, so that it expires */
+};
+
+/* Another metadata node. The connection is a separate one, so that reports cannot delay votes. */
+struct peer {
+    struct kw_api *api;
+    struct kw_raft_address address;
+    struct kw_control_link *link; /* owned; may be NULL */
+    bool fetching;
 };
 
 struct reports {
     bool active; /* someone is viewing a status page */
     struct kw_table by_proxy;
     size_t bytes;
-    uint64_t polled_ms;
-    struct kw_reporter *leader; /* owned; a separate connection, so that reports cannot delay votes */
-    bool fetching;
+    uint64_t polled_ms, fetched_ms;
+    struct kw_control_link_auth auth;
+    struct peer peers[KW_ARRAY_LEN(((struct kw_raft_node_stats *)NULL)->members)];
+    struct {
+        char text[768];
+        uint64_t priority, at_ms;
+    } culprit;
 };
 
 static struct reports *state_of(const struct kw_api *api) {
@@ -61,7 +80,7 @@ static void expire_reports(struct kw_api *api, uint64_t age_ms) {
     }
 }
 
-static void store_report(struct kw_api *api, struct kw_arg id, struct kw_arg bytes) {
+static void store_report(struct kw_api *api, struct kw_arg id, struct kw_arg bytes, bool is_fetched) {
     struct reports *all = state_of(api);
     if (!all->active || id.len == 0 || bytes.len == 0) return;
     struct report *report = report_of(kw_table_find(&all->by_proxy, id.data, id.len));
@@ -70,6 +89,7 @@ static void store_report(struct kw_api *api, struct kw_arg id, struct kw_arg byt
     if (all->bytes + size > BYTES_MAX) return;
     all->bytes += size;
     report = kw_calloc(1, sizeof(*report));
+    report->is_fetched = is_fetched;
     report->at_ms = uv_now(api->loop);
     kw_str_append(&report->id, id.data, id.len);
     kw_str_append(&report->bytes, bytes.data, bytes.len);
@@ -77,47 +97,94 @@ static void store_report(struct kw_api *api, struct kw_arg id, struct kw_arg byt
 }
 
 static void on_fetched(void *ctx, const struct redisReply *reply) {
-    struct kw_api *api = ctx;
-    state_of(api)->fetching = false;
+    struct peer *peer = ctx;
+    peer->fetching = false;
     if (!reply || reply->type != REDIS_REPLY_ARRAY) return;
-    expire_reports(api, 0);
     for (size_t i = 0; i + 1 < reply->elements; i += 2) {
         const struct redisReply *id = reply->element[i], *bytes = reply->element[i + 1];
-        store_report(api, (struct kw_arg){id->str, id->len}, (struct kw_arg){bytes->str, bytes->len});
+        store_report(peer->api, (struct kw_arg){id->str, id->len}, (struct kw_arg){bytes->str, bytes->len}, true);
     }
 }
 
-static void fetch(struct kw_api *api) {
-    struct reports *all = state_of(api);
+static void fetch(void *ctx) {
+    struct peer *peer = ctx;
     const char *argv[] = {"KEYWAY", "PROXY", "REPORTS"};
-    if (!all->leader) all->leader = kw_reporter_new(api->loop, api->raft_node, api->options.settings->secret);
-    kw_reporter_follow(all->leader);
-    if (!all->fetching)
-        all->fetching = kw_reporter_command(all->leader, on_fetched, api, KW_ARRAY_LEN(argv), argv) == 0;
+    if (!peer->fetching)
+        peer->fetching = kw_control_link_command(peer->link, on_fetched, peer, KW_ARRAY_LEN(argv), argv, NULL) == 0;
 }
 
-void kw_api_reports_refresh(struct kw_api *api) {
+static void disconnect(struct peer *peer) {
+    if (peer->link) kw_control_link_close(peer->link, NULL, NULL);
+    peer->link = NULL;
+}
+
+static void fetch_from(struct kw_api *api, struct peer *peer, const struct kw_raft_address *address) {
+    if (peer->link && peer->address.port == address->port && strcmp(peer->address.host, address->host) == 0) {
+        fetch(peer);
+        return;
+    }
+    disconnect(peer);
+    state_of(api)->auth.password = api->options.settings->secret;
+    struct kw_control_link_options options = {.host = address->host,
+                                              .port = address->port,
+                                              .peer = KW_TLS_META,
+                                              .auth = &state_of(api)->auth,
+                                              .on_up = fetch,
+                                              .ctx = peer};
+    *peer = (struct peer){api, *address, kw_control_link_new(api->loop, &options), false};
+}
+
+static void poll_proxies(struct kw_api *api) {
     state_of(api)->active = true;
     if (uv_now(api->loop) - state_of(api)->polled_ms < POLL_INTERVAL_MS) return;
     state_of(api)->polled_ms = uv_now(api->loop);
-    if (api->leading) {
-        kw_api_watch_request_reports(api);
-    } else {
-        fetch(api);
+    kw_api_watch_request_reports(api);
+}
+
+void kw_api_reports_refresh(struct kw_api *api) {
+    struct kw_raft_node_stats stats;
+    poll_proxies(api);
+    if (api->leading || uv_now(api->loop) - state_of(api)->fetched_ms < POLL_INTERVAL_MS) return;
+    state_of(api)->fetched_ms = uv_now(api->loop);
+    kw_raft_node_stats(api->raft_node, &stats);
+    for (unsigned i = 0; i < stats.member_count; i++) {
+        if (stats.members[i].peer.id != stats.id)
+            fetch_from(api, &state_of(api)->peers[i], &stats.members[i].peer.address);
     }
+}
+
+const char *kw_api_culprit(const struct kw_api *api) {
+    return uv_now(api->loop) - state_of(api)->culprit.at_ms < CULPRIT_TTL_MS ? state_of(api)->culprit.text : "";
+}
+
+/* CULPRIT priority text. A lower priority wins shortly before the warning would expire, so that there is no gap. */
+static void handle_proxy_culprit(struct kw_api_call *call) {
+    struct reports *all = state_of(call->api);
+    uint64_t priority, now_ms = uv_now(call->api->loop);
+    if (!kw_api_parse_u64(call, &call->args[0], &priority)) return;
+    if (priority >= all->culprit.priority || now_ms - all->culprit.at_ms > CULPRIT_TTL_MS / 2) {
+        snprintf(all->culprit.text, sizeof(all->culprit.text), "%.*s", (int)call->args[1].len, call->args[1].data);
+        all->culprit.priority = priority;
+        all->culprit.at_ms = now_ms;
+    }
+    kw_str_resp_simple(call->out, "OK");
 }
 
 /* REPORT id bytes */
 static void handle_proxy_report(struct kw_api_call *call) {
-    store_report(call->api, call->args[0], call->args[1]);
+    store_report(call->api, call->args[0], call->args[1], false);
     kw_str_resp_simple(call->out, "OK");
 }
 
 static void handle_proxy_reports(struct kw_api_call *call) {
-    if (call->api->leading) kw_api_reports_refresh(call->api);
+    poll_proxies(call->api);
     const struct reports *all = state_of(call->api);
-    kw_str_resp_map(call->out, call->resp, all->by_proxy.count);
+    size_t count = 0;
+    for (const struct report *report = next_report(all, NULL); report; report = next_report(all, report))
+        count += !report->is_fetched;
+    kw_str_resp_map(call->out, call->resp, count);
     for (const struct report *report = next_report(all, NULL); report; report = next_report(all, report)) {
+        if (report->is_fetched) continue;
         kw_str_resp_bulk(call->out, report->id.data, report->id.len);
         kw_str_resp_bulk(call->out, report->bytes.data, report->bytes.len);
     }
@@ -135,10 +202,10 @@ void kw_api_reports_json(const struct kw_api *api, struct kw_str *json) {
 
 static void deactivate(struct kw_api *api) {
     struct reports *all = state_of(api);
-    if (all->leader) kw_reporter_free(all->leader);
+    for (size_t i = 0; i < KW_ARRAY_LEN(all->peers); i++) disconnect(&all->peers[i]);
     expire_reports(api, 0);
     kw_table_deinit(&all->by_proxy);
-    *all = (struct reports){0};
+    *all = (struct reports){.culprit = all->culprit};
 }
 
 static void on_tick(struct kw_api *api) {
@@ -148,6 +215,7 @@ static void on_tick(struct kw_api *api) {
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
+    {"keyway|proxy|culprit", 5, KW_API_LOCAL, 0, handle_proxy_culprit, 0, "<priority> <text>", "Submit a warning about a command that keeps blocking a Redis node."},
     {"keyway|proxy|report", 5, KW_API_LOCAL, 0, handle_proxy_report, 0, "<id> <bytes>", "Submit a proxy's traffic, slow commands and hot keys for the status page."},
     {"keyway|proxy|reports", 3, KW_API_LOCAL, 0, handle_proxy_reports, 0, "", "Return the latest report from each proxy and request new reports."},
 };

@@ -1,6 +1,7 @@
 /* KEYWAY SHARDS, NODES, SLOTS and MAP: the slot map in readable and binary formats. */
 
 #include "base/alloc.h"
+#include "cluster/nodes/node_usage.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
 #include "meta/status/failover_readiness.h"
@@ -120,6 +121,7 @@ static void add_observed(struct kw_api_call *call, const struct kw_map_node *nod
     kw_str_resp_named_int(call->out, "offset", kw_api_offset(call->api, node));
     kw_str_resp_named_int(call->out, "lag", kw_api_lag(call->api, node));
     kw_str_resp_named_int(call->out, "stuck", kw_failover_is_stuck(call->api->failover, node->id));
+    kw_node_usage_print(probe && kw_api_offset(call->api, node) >= 0 ? &probe->info : NULL, call->out);
 }
 
 void kw_api_nodes(struct kw_api_call *call) {
@@ -129,7 +131,7 @@ void kw_api_nodes(struct kw_api_call *call) {
     for (unsigned i = 0; i < summary.map->node_count; i++) {
         const struct kw_map_node *node = &summary.map->nodes[i];
         bool has_primary = !node->primary && node->primary_index >= 0;
-        kw_str_resp_map(call->out, call->resp, 16);
+        kw_str_resp_map(call->out, call->resp, 16 + KW_NODE_USAGE_FIELDS);
         kw_str_resp_named_text(call->out, "id", node->id);
         kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
         kw_str_resp_named_text(call->out, "role", node->primary ? "primary" : "replica");

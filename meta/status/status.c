@@ -112,7 +112,7 @@ static void status_cluster(struct kw_api_call *call) {
 void kw_api_status(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 23);
+    kw_str_resp_map(call->out, call->resp, 24);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_str_resp_named_text(call->out, "role",
                            kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -138,6 +138,7 @@ void kw_api_status(struct kw_api_call *call) {
     kw_str_resp_text(call->out, "warnings");
     struct kw_api_list warnings = kw_api_warnings(call->api);
     kw_api_list_write(&warnings, call->out);
+    kw_str_resp_named_text(call->out, "culprit", kw_api_culprit(call->api));
     kw_str_resp_text(call->out, "members");
     kw_api_members(&stats, call->out, call->resp);
 }

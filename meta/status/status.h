@@ -39,5 +39,7 @@ void kw_api_metrics(void *ctx, struct kw_exposition *e);
 /* ---- proxy_reports.c */
 /* Requests new reports from the proxies. They arrive asynchronously. */
 void kw_api_reports_refresh(struct kw_api *api);
+/* Returns the current warning of a proxy about a slow command, which is borrowed, or "". */
+const char *kw_api_culprit(const struct kw_api *api);
 /* Appends the stored reports as a JSON array. */
 void kw_api_reports_json(const struct kw_api *api, struct kw_str *json);

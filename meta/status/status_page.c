@@ -54,12 +54,28 @@ static void put_events(struct kw_api_call *call) {
     kw_api_recent_events(call, EVENTS_SHOWN);
 }
 
+#define MEMORY_KEY "memory-scan"
+
+static void put_memory(struct kw_api_call *call) {
+    struct kw_arg scan = kw_meta_state_value(kw_api_state(call->api), KW_META_CLUSTER, MEMORY_KEY);
+    kw_str_resp_bulk(call->out, scan.len ? scan.data : "", scan.len);
+}
+
+/* MEMORYSCAN json */
+static void handle_memory_scan(struct kw_api_call *call) {
+    struct kw_arg key = kw_arg_of(MEMORY_KEY);
+    if (!kw_api_table_fits(call->out, KW_META_CLUSTER, &key, &call->args[0])) return;
+    struct kw_record record = kw_record_write(KW_META_CLUSTER, key, &call->args[0], KW_EXPECT_ANY);
+    kw_api_submit(call, &record, kw_api_reply_ok);
+}
+
 static void handle_overview(struct kw_api_call *call) {
     static const struct {
         const char *name;
         kw_api_handler *put;
     } parts[] = {{"status", kw_api_status},   {"shards", kw_api_shards}, {"operations", kw_api_ops},
-                 {"proxies", kw_api_proxies}, {"locks", put_locks},      {"events", put_events}};
+                 {"proxies", kw_api_proxies}, {"locks", put_locks},      {"events", put_events},
+                 {"memory", put_memory}};
     kw_str_resp_map(call->out, call->resp, KW_ARRAY_LEN(parts));
     for (size_t i = 0; i < KW_ARRAY_LEN(parts); i++) {
         kw_str_resp_text(call->out, parts[i].name);
@@ -143,6 +159,7 @@ static void on_close(struct kw_api *api) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|metrics", 2, KW_API_LOCAL, 0, handle_metrics, 0, "", "Return this node's metrics in the Prometheus text format."},
+    {"keyway|memoryscan", 3, KW_API_WRITE, 0, handle_memory_scan, 0, "<json>", "Store the result of `keyway-cli memory` for the status page."},
     {"keyway|overview", 2, KW_API_LOCAL, 0, handle_overview, 0, "", "Return this node's data for the status page: STATUS, SHARDS, OPS, PROXIES, the locks with the most waiters and the latest events."},
 };
 /* clang-format on */

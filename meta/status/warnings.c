@@ -255,6 +255,7 @@ struct kw_api_list kw_api_warnings(const struct kw_api *api) {
     struct findings all = findings_of(api);
     struct kw_api_list list = {0};
     check_all_shards(&all);
+    if (kw_api_culprit(api)[0]) kw_api_list_printf(&list, "%s", kw_api_culprit(api));
     warn_failover_paused(&list, api);
     warn_operations(&list, api);
     kw_api_disabled_features(api, &list);
