@@ -33,6 +33,7 @@
 #include "proxy/acl/user_store.h"
 #include "proxy/admin/status_page.h"
 #include "proxy/clients/command.h"
+#include "proxy/core/executions.h"
 #include "proxy/core/server.h"
 #include "proxy/core/stats.h"
 #include "proxy/drain/drain.h"
@@ -630,6 +631,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     struct kw_listener_hooks hooks = {on_client, may_accept, process};
     if (kw_listener_open(&process->listener, &process->loop, settings, &hooks)) return 1;
     if (start_tls(settings) || check_seeds(process)) return 1;
+    process->server.executions = kw_executions_new(worker_count(settings));
     if (kw_status_open(&process->status, &process->loop, &process->server, settings)) return 1;
     if (!takeover) kw_pidfile_write(settings->daemon.pidfile);
     kw_client_limit_init(&process->server.client_limit, settings, worker_count(settings));
@@ -677,6 +679,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     kw_tls_stop();
     kw_scripts_free(process->server.scripts);
     kw_status_free(process->status);
+    kw_executions_free(process->server.executions);
     kw_history_free(process->server.history);
     kw_advice_free(process->server.advice);
     uv_mutex_destroy(&process->server.alert.lock);

@@ -92,8 +92,9 @@ enum kw_fence { KW_FENCE_FENCED, KW_FENCE_SUSPECT, KW_FENCE_LEAVING };
 void kw_discovery_fence(struct kw_discovery *d, const char *id, enum kw_fence fence, void (*done)(void *ctx),
                         void *ctx);
 
-/* Sends INFO to a node on its control link. Returns the same values as kw_control_link_command(). */
-int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn, void *ctx);
+/* Sends a command to a node on its control link. Returns the same values as kw_control_link_command(). */
+int kw_discovery_command(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn,
+                         void *ctx, int argc, const char **argv);
 
 /* Sets the credentials for future connections. Copied. */
 void kw_discovery_set_auth(struct kw_discovery *d, const char *user, const char *password);

@@ -633,12 +633,11 @@ void kw_discovery_set_auth(struct kw_discovery *d, const char *user, const char 
     d->auth.generation++;
 }
 
-int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn,
-                      void *ctx) {
-    const char *argv[] = {"INFO"};
+int kw_discovery_command(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn,
+                         void *ctx, int argc, const char **argv) {
     const struct kw_disc_peer *peer = d->closing ? NULL : kw_disc_find_peer(d, node->host, node->port);
     if (!peer || (peer->id[0] && !kw_disc_peer_is(peer, node->id))) return KW_EUNREACHABLE;
-    return kw_control_link_command(peer->link, fn, ctx, 1, argv, NULL);
+    return kw_control_link_command(peer->link, fn, ctx, argc, argv, NULL);
 }
 
 static void on_timer_closed(uv_handle_t *handle) {

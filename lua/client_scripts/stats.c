@@ -29,7 +29,6 @@ void kw_script_stats_record(struct kw_script_stats *stats, uint64_t us, bool fai
 void kw_script_stats_add(struct kw_script_stats *sum, const struct kw_script_stats *from) {
     sum->calls += from->calls;
     sum->errors += from->errors;
-    sum->slow += from->slow;
     sum->total_us += from->total_us;
     if (from->max_us > sum->max_us) sum->max_us = from->max_us;
     for (unsigned i = 0; i < KW_SCRIPT_BUCKETS; i++) sum->buckets[i] += from->buckets[i];

@@ -6,7 +6,7 @@
 enum { KW_SCRIPT_BUCKETS = 96 }; /* four per power of two, starting at 8 us */
 
 struct kw_script_stats {
-    uint64_t calls, errors, slow;
+    uint64_t calls, errors;
     uint64_t total_us, max_us;
     uint64_t shards;   /* bitmap of the nodes it ran on, by node number modulo 64 */
     uint64_t reported; /* `calls` at the last report: see proxy/scripting/share_scripts_between_proxies.c */

@@ -101,8 +101,8 @@ static void query_nodes(struct collection *collection) {
     for (unsigned i = 0; i < snapshot->node_count; i++) {
         struct kw_snapshot_node *node = &snapshot->nodes[i];
         node->snapshot = snapshot;
-        collection->pending +=
-            kw_discovery_info(collection->options.discovery, &snapshot->topology->nodes[i], on_info, node) == 0;
+        collection->pending += kw_discovery_command(collection->options.discovery, &snapshot->topology->nodes[i],
+                                                    on_info, node, 1, (const char *[]){"INFO"}) == 0;
     }
 }
 

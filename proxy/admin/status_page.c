@@ -12,7 +12,9 @@
 #include "base/resp/json.h"
 #include "base/status/site.h"
 #include "cluster/acl/users.h"
+#include "cluster/nodes/node_usage.h"
 #include "proxy/admin/collect_stats.h"
+#include "proxy/admin/node_slowlogs.h"
 #include "proxy/core/stats.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/async.h"
@@ -32,6 +34,7 @@ struct kw_status {
     struct waiter *waiting;             /* owned; waiting for the next snapshot */
     struct waiter *current;             /* owned; waiting for the snapshot in progress */
     const struct kw_snapshot *snapshot; /* borrowed while the waiters are notified */
+    struct kw_node_slowlogs *slowlogs;  /* owned */
     uv_timer_t cooldown;
     enum kw_status_phase phase;
     bool reporting, closed;
@@ -81,7 +84,11 @@ static void await_snapshot(struct kw_status *status, unsigned parts, kw_site_gat
 /* Appends the proxy's traffic, slow commands and hot keys. The metadata service's page shows them for all proxies. */
 static void put_traffic(struct kw_str *out, const struct kw_snapshot *snapshot) {
     const struct kw_server *server = snapshot->server;
-    kw_str_resp_map(out, RESP, 10);
+    struct kw_str warning = {0};
+    kw_str_resp_map(out, RESP, 13);
+    kw_str_resp_named_int(out, "warning_priority", kw_executions_warning(server->executions, &warning));
+    kw_str_resp_named_text(out, "warning", warning.len ? warning.data : "");
+    kw_str_deinit(&warning);
     kw_str_resp_named_text(out, "id", server->info.run_id);
     kw_str_resp_named_text(out, "address", server->address);
     kw_str_resp_named_text(out, "version", KW_VERSION);
@@ -95,9 +102,12 @@ static void put_traffic(struct kw_str *out, const struct kw_snapshot *snapshot) 
     kw_hot_ranking_print(&snapshot->hot, KW_HOT_SLOTS, KW_SNAPSHOT_ROWS, RESP, out);
     kw_str_resp_text(out, "advice");
     kw_advice_print_latest(server->advice, out);
+    kw_str_resp_text(out, "culprits");
+    kw_executions_print(server->executions, KW_SNAPSHOT_ROWS, RESP, out);
     kw_str_resp_text(out, "slow");
     kw_str_resp_array(out, snapshot->slow.count);
-    for (size_t i = 0; i < snapshot->slow.count; i++) kw_slow_entry_print_named(out, RESP, &snapshot->slow.entries[i]);
+    for (size_t i = 0; i < snapshot->slow.count; i++)
+        kw_slow_entry_print_named(out, RESP, server->executions, &snapshot->slow.entries[i]);
 }
 
 static void put_shard(struct kw_str *out, const struct kw_snapshot *snapshot, int primary) {
@@ -125,7 +135,7 @@ static void put_node(struct kw_str *out, const struct kw_snapshot *snapshot, uns
     KW_ASSERT(index < snapshot->node_count);
     const struct kw_topo_node *nodes = snapshot->topology->nodes, *node = &nodes[index];
     const struct kw_snapshot_node *sampled = &snapshot->nodes[index];
-    kw_str_resp_map(out, RESP, 10);
+    kw_str_resp_map(out, RESP, 9 + KW_NODE_USAGE_FIELDS);
     kw_str_resp_named_text(out, "id", node->id);
     kw_str_resp_named_text(out, "address", node->addr);
     kw_str_resp_named_text(out, "role", node->primary ? "primary" : "replica");
@@ -136,7 +146,7 @@ static void put_node(struct kw_str *out, const struct kw_snapshot *snapshot, uns
     kw_str_resp_named_int(out, "reachable", node->reachable);
     kw_str_resp_named_int(out, "linked", kw_snapshot_link_up(snapshot, index));
     kw_str_resp_named_int(out, "lag", kw_snapshot_lag(snapshot, index));
-    kw_str_resp_named_int(out, "memory", sampled->replied ? sampled->info.used_memory : -1);
+    kw_node_usage_print(sampled->replied ? &sampled->info : NULL, out);
 }
 
 /* Appends the proxy's view of the shards and nodes, with the field names of KEYWAY SHARDS and KEYWAY NODES. */
@@ -303,6 +313,7 @@ int kw_status_open(struct kw_status **out, uv_loop_t *loop, struct kw_server *se
     status->cooldown.data = status;
     server->metrics = run_metrics_job;
     *out = server->status = status;
+    status->slowlogs = kw_node_slowlogs_new(loop, &status->next);
     return 0;
 }
 
@@ -330,12 +341,14 @@ void kw_status_close(struct kw_status *status) {
     status->closed = true;
     notify_waiters(&status->current, false);
     notify_waiters(&status->waiting, false);
+    kw_node_slowlogs_close(status->slowlogs);
     kw_site_close(status->site);
     uv_close((uv_handle_t *)&status->cooldown, NULL);
 }
 
 void kw_status_free(struct kw_status *status) {
     KW_ASSERT(status->closed);
+    kw_node_slowlogs_free(status->slowlogs);
     kw_topology_unref(status->next.topology);
     kw_free(status);
 }

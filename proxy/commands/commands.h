@@ -3,7 +3,7 @@
 
 #include "proxy/session/call.h"
 
-kw_command_handler kw_cmd_keyway_hotkeys, kw_cmd_keyway_hotslots, kw_cmd_keyway_slowlog_get;
+kw_command_handler kw_cmd_keyway_culprits, kw_cmd_keyway_hotkeys, kw_cmd_keyway_hotslots, kw_cmd_keyway_slowlog_get;
 kw_command_handler kw_cmd_cluster_view; /* for the CLUSTER subcommands that show the proxies */
 
 struct kw_local_address {

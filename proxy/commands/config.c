@@ -16,6 +16,7 @@
 #include "cluster/nodes/node_config.h"
 #include "lua/client_scripts/script.h"
 #include "proxy/acl/user_store.h"
+#include "proxy/core/executions.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/call.h"
@@ -395,6 +396,7 @@ struct reset {
 
 static void reset_visit(struct kw_worker *worker, void *context KW_UNUSED) {
     kw_stats_deinit(&worker->stats);
+    kw_executions_reset(worker->server->executions);
     kw_hot_keys_reset(&worker->hot_keys, kw_worker_now_us(worker));
     struct kw_script *script;
     TAILQ_FOREACH(script, &worker->scripts.cache->all, link) script->stats = (struct kw_script_stats){0};

@@ -1,6 +1,7 @@
 /*
- * SLOWLOG across all workers, newest first, in Redis's format. KEYWAY SLOWLOG shows the same log with separate node and
- * proxy times. Its entries are maps, so that fields can be added later.
+ * SLOWLOG across all workers, newest first, in Redis's format. As in Redis, it omits commands that only waited for a
+ * slow one. KEYWAY SLOWLOG includes them, and shows where the time was spent. Its entries are maps, so that fields can
+ * be added later.
  *
  * In COMMANDLOG (Valkey 8.1), the "slow" log is the proxy's SLOWLOG. The nodes log large requests and replies, and
  * their entries are merged by time. Per-node entry IDs are remapped to be unique across shards, and stay stable as long
@@ -21,18 +22,33 @@ enum { DEFAULT_COUNT = 10 };
 struct query {
     struct kw_slow_list list;
     size_t limit;
-    size_t length;
     bool clear;
     bool named; /* use the KEYWAY SLOWLOG format */
 };
 
 static void collect_entries(struct kw_worker *worker, void *context) {
     struct query *q = context;
-    q->length += kw_slowlog_length(worker->slowlog);
-    size_t max = kw_server_limits(worker->server)->slowlog_max_len; /* each worker keeps this many */
-    if (q->length > max) q->length = max;
-    kw_slow_list_add(&q->list, worker->slowlog, q->limit < max ? q->limit : max);
     if (q->clear) kw_slowlog_clear(worker->slowlog);
+    kw_slow_list_add(&q->list, worker->slowlog, kw_server_limits(worker->server)->slowlog_max_len);
+}
+
+/* Keeps the entries that the reply includes. A threshold of 0 asks for every command. */
+static void select_entries(struct kw_server *server, struct query *q) {
+    bool hides_blocked = !q->named && kw_server_limits(server)->slowlog_slower_us != 0;
+    size_t kept = 0;
+    for (size_t i = 0; i < q->list.count; i++) {
+        struct kw_slow_entry *entry = &q->list.entries[i];
+        struct kw_str blocker = {0};
+        if (hides_blocked && kept < q->limit)
+            (void)kw_executions_explain(server->executions, &entry->execution, entry->wall_s, entry->total_us,
+                                        &blocker);
+        if (blocker.len == 0 && kept < q->limit)
+            q->list.entries[kept++] = *entry;
+        else
+            kw_slow_entry_deinit(entry);
+        kw_str_deinit(&blocker);
+    }
+    q->list.count = kept;
 }
 
 /* Writes exactly six elements. Some clients would read a seventh as the next reply. */
@@ -45,20 +61,23 @@ static void print_entry(struct kw_str *out, const struct kw_slow_entry *entry) {
     kw_slow_entry_print_client(out, entry);
 }
 
-static void finish_get(struct kw_worker *worker KW_UNUSED, void *context, int resp, struct kw_str *out) {
+static void finish_get(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
     struct query *q = context;
+    select_entries(worker->server, q);
     kw_str_resp_array(out, q->list.count);
     for (size_t i = 0; i < q->list.count; i++) {
         if (q->named) {
-            kw_slow_entry_print_named(out, resp, &q->list.entries[i]);
+            kw_slow_entry_print_named(out, resp, worker->server->executions, &q->list.entries[i]);
         } else {
             print_entry(out, &q->list.entries[i]);
         }
     }
 }
 
-static void finish_len(struct kw_worker *worker KW_UNUSED, void *context, int resp KW_UNUSED, struct kw_str *out) {
-    kw_str_resp_int(out, (long long)((struct query *)context)->length);
+static void finish_len(struct kw_worker *worker, void *context, int resp KW_UNUSED, struct kw_str *out) {
+    struct query *q = context;
+    select_entries(worker->server, q);
+    kw_str_resp_int(out, (long long)q->list.count);
 }
 
 static void finish_reset(struct kw_worker *worker KW_UNUSED, void *context KW_UNUSED, int resp KW_UNUSED,
@@ -95,11 +114,23 @@ void kw_cmd_keyway_slowlog_get(struct kw_command_call *call) {
 }
 
 void kw_cmd_slowlog_len(struct kw_command_call *call) {
-    start_query(call, &(struct query){0}, finish_len);
+    start_query(call, &(struct query){.limit = SIZE_MAX, .named = kw_arg_is(&call->argv[0], "keyway")}, finish_len);
 }
 
 void kw_cmd_slowlog_reset(struct kw_command_call *call) {
     start_query(call, &(struct query){.clear = true}, finish_reset);
+}
+
+void kw_cmd_keyway_culprits(struct kw_command_call *call) {
+    struct kw_executions *executions = call->session->worker->server->executions;
+    size_t limit = DEFAULT_COUNT;
+    if (call->argc == 3 && kw_arg_is(&call->argv[2], "warning")) {
+        struct kw_str text = {0};
+        kw_str_resp_text(call->out, kw_executions_warning(executions, &text) ? text.data : "");
+        kw_str_deinit(&text);
+    } else if (kw_command_count_arg(call, 2, &limit)) {
+        kw_executions_print(executions, limit, kw_session_resp(call->session), call->out);
+    }
 }
 
 /* ---- COMMANDLOG */

@@ -130,8 +130,9 @@ struct kw_pipeline_client {
     void (*free_place)(struct kw_request *req);
     /* Writes the replies that reference the read buffer, so that it can be reused while still in the CPU cache. */
     void (*release_read_buffer)(struct kw_worker *worker);
-    /* Return the client's name (borrowed, "" if unset) and its address. */
+    /* Return the client's name (borrowed, "" if unset), that of its ACL user (borrowed) and its address. */
     const char *(*name)(const struct kw_pipeline *pipeline);
+    const char *(*user)(const struct kw_pipeline *pipeline);
     union kw_address (*address)(const struct kw_pipeline *pipeline);
 };
 extern const struct kw_pipeline_client kw_pipeline_client;

@@ -90,10 +90,11 @@ struct kw_server {
     _Atomic(struct kw_limits *) limits; /* owned; chains older versions, which workers may still read */
     struct kw_worker *workers;          /* owned array */
     unsigned worker_count;
-    struct kw_scripts *scripts;     /* owned */
-    struct kw_advice *advice;       /* owned */
-    struct kw_history *history;     /* owned */
-    struct kw_receivers *receivers; /* owned */
+    struct kw_scripts *scripts;       /* owned */
+    struct kw_advice *advice;         /* owned */
+    struct kw_history *history;       /* owned */
+    struct kw_receivers *receivers;   /* owned */
+    struct kw_executions *executions; /* owned */
     struct kw_alert alert;
     _Atomic(struct kw_family_version *) families; /* owned; see families/switch.h */
     _Atomic uint64_t families_version;            /* of their record, or 0 if they come from the configuration */

@@ -10,6 +10,7 @@
 #include "base/net/address.h"
 #include "base/str.h"
 #include "lua/client_scripts/shebang.h"
+#include "proxy/core/executions.h"
 
 struct kw_command;
 struct kw_pipeline;
@@ -19,7 +20,7 @@ struct kw_slowlog;
 
 /* The parts of a request's time, which do not overlap. */
 struct kw_slow_times {
-    uint64_t node_us; /* running on nodes, including one round trip */
+    uint64_t node_us; /* waiting and running on nodes, including one round trip */
     uint64_t lock_us; /* taking locks, and waiting for other transactions to release theirs */
     uint64_t hop_us;  /* the other round trips of a cross-slot transaction, and its waits for replicas */
 };
@@ -29,6 +30,7 @@ struct kw_slow_entry {
     uint64_t wall_s;
     uint64_t total_us;
     struct kw_slow_times times;
+    struct kw_execution_id execution;
     uint64_t client_id; /* 0: the client had disconnected */
     size_t argc;
     struct kw_str packed; /* owned; the client's name and the arguments, packed by slowlog_recording.c */
@@ -63,7 +65,8 @@ void kw_slow_entry_print_args(struct kw_str *out, const struct kw_slow_entry *en
 /* Writes the client's address and name. Both are empty if it had disconnected. */
 void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *entry);
 /* Writes the entry as a map, for KEYWAY SLOWLOG. */
-void kw_slow_entry_print_named(struct kw_str *out, int resp, const struct kw_slow_entry *entry);
+void kw_slow_entry_print_named(struct kw_str *out, int resp, struct kw_executions *executions,
+                               const struct kw_slow_entry *entry);
 void kw_slow_entry_deinit(struct kw_slow_entry *entry);
 
 /* Entries of several workers, newest first. An empty list is all zeros. */

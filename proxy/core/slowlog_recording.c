@@ -294,9 +294,14 @@ static bool add_queued_commands(struct kw_worker *worker, const struct kw_reques
 static void add_request(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us,
                         const struct kw_slow_times *times) {
     if (may_leak_secret(req->cmd, req->reply_type == '-')) return;
-    if (req->flags & KW_REQF_UNBOUNDED || add_queued_commands(worker, req, total_us, times)) return;
+    if (req->flags & KW_REQF_UNBOUNDED) return;
+    struct kw_execution_id execution = {0};
+    if (total_us >= KW_EXECUTION_MIN_US && (req->sent_us || times->node_us))
+        execution = kw_executions_note(worker, req);
+    if (add_queued_commands(worker, req, total_us, times)) return;
     struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us);
     entry->times = *times;
+    entry->execution = execution;
     describe_args(worker, entry, req);
     if (req->script) describe_script(entry, req->script);
 }
@@ -390,9 +395,13 @@ void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *
     kw_str_resp_bulk(out, name.data, name.len);
 }
 
-void kw_slow_entry_print_named(struct kw_str *out, int resp, const struct kw_slow_entry *entry) {
+void kw_slow_entry_print_named(struct kw_str *out, int resp, struct kw_executions *executions,
+                               const struct kw_slow_entry *entry) {
     const struct kw_slow_times *times = &entry->times;
-    kw_str_resp_map(out, resp, 10);
+    struct kw_str blocker = {0};
+    uint64_t execution_us =
+        kw_executions_explain(executions, &entry->execution, entry->wall_s, entry->total_us, &blocker);
+    kw_str_resp_map(out, resp, 12);
     kw_str_resp_named_int(out, "id", (long long)entry->id);
     kw_str_resp_named_int(out, "timestamp", (long long)entry->wall_s);
     kw_str_resp_named_int(out, "microseconds", (long long)entry->total_us);
@@ -401,6 +410,9 @@ void kw_slow_entry_print_named(struct kw_str *out, int resp, const struct kw_slo
     kw_str_resp_named_int(out, "hop-microseconds", (long long)times->hop_us);
     kw_str_resp_named_int(out, "proxy-microseconds",
                           (long long)(entry->total_us - times->node_us - times->lock_us - times->hop_us));
+    kw_str_resp_named_int(out, "execution-microseconds", (long long)execution_us);
+    kw_str_resp_named_text(out, "blocked-by", blocker.len ? blocker.data : "");
+    kw_str_deinit(&blocker);
     kw_str_resp_named_text(out, "script", entry->script);
     kw_str_resp_text(out, "arguments");
     kw_slow_entry_print_args(out, entry);

@@ -1,5 +1,5 @@
 /*
- * Counts script and function calls for KEYWAY SCRIPTS (lua/client_scripts/stats.h), and logs slow ones. A call is timed
+ * Counts script and function calls for KEYWAY SCRIPTS (lua/client_scripts/stats.h). A call is timed
  * from send to reply, which includes the network and any queuing on the node.
  */
 
@@ -16,16 +16,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/upstream/upstream.h"
 
-enum { SLOW_US = 100000 }; /* a call that takes this long is counted and logged as slow */
-
-static void log_slow(const struct kw_script *script, const struct kw_node *node, uint64_t us) {
-    static struct kw_log_limit limit;
-    kw_log_limited(&limit, KW_LOG_WARNING,
-                   "Slow %s %.64s took %llums on node %s and blocked other commands there. Run KEYWAY SCRIPTS for "
-                   "statistics. Do less work per call.",
-                   script->is_function ? "function" : "script", script->name, (unsigned long long)us / 1000,
-                   node ? node->addr : "(unknown)");
-}
+enum { SLOW_US = 100000 }; /* a call that takes this long is logged as slow */
 
 static void log_slow_cross_slot(const struct kw_script *script, uint64_t us) {
     static struct kw_log_limit limit;
@@ -75,11 +66,5 @@ void kw_script_count(struct kw_worker *worker, const struct kw_request *req) {
     bool slow = us >= SLOW_US, families = req->ns == KW_NAMESPACE_FAMILIES;
     if (KW_LIKELY(!(slow | families))) return;
     if (families) check_family_limit(worker, req, script, us);
-    if (!slow) return;
-    script->stats.slow++;
-    if (req->flags & KW_REQF_LOCAL) {
-        log_slow_cross_slot(script, us);
-    } else {
-        log_slow(script, node, us);
-    }
+    if (slow && req->flags & KW_REQF_LOCAL) log_slow_cross_slot(script, us);
 }

@@ -1,6 +1,6 @@
 /*
- * KEYWAY SCRIPTS: lists the scripts and functions called through this proxy, sorted by total time. It merges the
- * per-worker counters (lua/client_scripts/stats.h).
+ * KEYWAY SCRIPTS: lists the scripts and functions called through this proxy, sorted by the execution time of their slow
+ * calls, and then by total latency. It merges the per-worker counters (lua/client_scripts/stats.h).
  */
 #include <stdlib.h>
 
@@ -8,6 +8,7 @@
 #include "base/resp/command_writer.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
+#include "proxy/core/executions.h"
 #include "proxy/request/async.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/upstream/upstream.h"
@@ -19,6 +20,7 @@ struct row {
     bool is_function;
     char title[KW_SCRIPT_TITLE_SIZE];
     struct kw_script_stats stats;
+    uint64_t execution_us, slow_calls;
     struct kw_args shards; /* owned addresses */
 };
 
@@ -70,19 +72,22 @@ static void collect_stats(struct kw_worker *worker, void *context) {
     }
 }
 
-static int compare_total_time(const void *a, const void *b) {
-    const struct kw_script_stats *left = &((const struct row *)a)->stats, *right = &((const struct row *)b)->stats;
+static int compare_times(const void *a, const void *b) {
+    const struct row *x = a, *y = b;
+    if (x->execution_us != y->execution_us) return x->execution_us < y->execution_us ? 1 : -1;
+    const struct kw_script_stats *left = &x->stats, *right = &y->stats;
     return (left->total_us < right->total_us) - (left->total_us > right->total_us);
 }
 
 static void print_row(const struct row *row, int resp, struct kw_str *out) {
     const struct kw_script_stats *stats = &row->stats;
-    kw_str_resp_map(out, resp, 10);
+    kw_str_resp_map(out, resp, 11);
     kw_str_resp_named_text(out, "sha1", row->is_function ? "" : row->name);
     kw_str_resp_named_text(out, "name", row->is_function ? row->name : row->title);
     kw_str_resp_named_int(out, "calls", (long long)stats->calls);
     kw_str_resp_named_int(out, "errors", (long long)stats->errors);
-    kw_str_resp_named_int(out, "slow", (long long)stats->slow);
+    kw_str_resp_named_int(out, "slow", (long long)row->slow_calls);
+    kw_str_resp_named_int(out, "execution_us", (long long)row->execution_us);
     kw_str_resp_named_int(out, "total_us", (long long)stats->total_us);
     kw_str_resp_named_int(out, "p50_us", (long long)kw_script_stats_quantile(stats, 0.5));
     kw_str_resp_named_int(out, "p99_us", (long long)kw_script_stats_quantile(stats, 0.99));
@@ -92,9 +97,13 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
     kw_resp_args(out, row->shards.argv, row->shards.argc);
 }
 
-static void write_reply(struct kw_worker *worker KW_UNUSED, void *context, int resp, struct kw_str *out) {
+static void write_reply(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
     struct list *list = context;
-    if (list->count) qsort(list->rows, list->count, sizeof(*list->rows), compare_total_time);
+    for (size_t i = 0; i < list->count; i++) {
+        struct row *row = &list->rows[i];
+        row->execution_us = kw_executions_of_script(worker->server->executions, row->name, &row->slow_calls);
+    }
+    if (list->count) qsort(list->rows, list->count, sizeof(*list->rows), compare_times);
     size_t limit = list->count < list->limit ? list->count : list->limit;
     kw_str_resp_array(out, limit);
     for (size_t i = 0; i < limit; i++) print_row(&list->rows[i], resp, out);

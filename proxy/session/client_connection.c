@@ -608,6 +608,11 @@ static const char *client_name(const struct kw_pipeline *pipeline) {
     return session->cold && session->cold->name ? session->cold->name : "";
 }
 
+static const char *client_user(const struct kw_pipeline *pipeline) {
+    const struct kw_session *session = KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline);
+    return session->user ? session->user->name : "";
+}
+
 static union kw_address client_address(const struct kw_pipeline *pipeline) {
     return kw_session_peer_address(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
 }
@@ -623,5 +628,6 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .free_place = kw_blocked_order_free,
     .release_read_buffer = flush_large,
     .name = client_name,
+    .user = client_user,
     .address = client_address,
 };

@@ -187,7 +187,7 @@ class Registry(TwoProxies):
 
         wait_until(logged, 10, "the log to name the slow script")
         slow = self.count(first, sha1(long))
-        self.assertEqual(slow["slow"], slow["calls"])
+        wait_until(lambda: self.count(first, sha1(long))["slow"] == slow["calls"], 10, "the node's slow log to be read")
         self.assertGreaterEqual(slow["max_us"], 100000)
         first.ok("CONFIG", "RESETSTAT")
         self.assertIsNone(self.count(first, "reserve"))

@@ -229,7 +229,7 @@ DEVIATION("latency|latest", "Returns the newest sample and the highest maximum o
 DEVIATION("memory|usage", "Includes a few bytes of cluster overhead per key.")
 DEVIATION("monitor", "Shows only the clients of this proxy, and only the size of arguments of 1 MiB or more. Shows a script, but not the commands that it calls.")
 DEVIATION("role", "Always reports `master`, with the lowest replica count of any shard. Replicas have the proxy's address.")
-DEVIATION("slowlog|get", "Measures the time from request to reply on this proxy. Omits blocking commands, and a CONFIG SET that fails.")
+DEVIATION("slowlog|get", "Measures the time from request to reply on this proxy. Omits blocking commands, those that only waited for a slow command, and a CONFIG SET that fails.")
 DEVIATION("slowlog|len", "Counts the entries of this proxy.")
 DEVIATION("time", "Uses the proxy's clock, or the node's inside MULTI.")
 

@@ -1,0 +1,434 @@
+/*
+ * A request and a node's log entry are of the same kind if their command, script and key prefix match. Each worker has
+ * a fixed cache of senders by kind, so a flood of waiting requests takes few rows. Executions are kept in a ring
+ * buffer, and are ranked when they are read.
+ */
+#include "proxy/core/executions.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/hash.h"
+#include "base/log.h"
+#include "cluster/keyspace/key_name_positions.h"
+#include "cluster/keyspace/key_prefix.h"
+#include "cluster/slot.h"
+#include "cluster/topology/topology.h"
+#include "cluster/txn/program.h"
+#include "lua/client_scripts/script.h"
+#include "lua/client_scripts/shebang.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+
+enum { SENDERS = 512, PROBES = 8, EXECUTIONS = 2048, NAME_SIZE = KW_SCRIPT_TITLE_SIZE, PREFIX_DEPTH = 2 };
+enum { WINDOW_S = 60, SLOW_SCRIPT_US = 100 * 1000, QUEUED_COMMANDS_MAX = 16 };
+/* A command is worth a warning if it has run this often, and for this share, of the last few seconds. Two calls are
+ * enough if they took half of that time. */
+enum { WARNING_S = 15, WARNING_CALLS = 3, WARNING_PERCENT = 10 };
+
+struct origin {
+    uint64_t operation;           /* a hash of the script, or else of the command's name */
+    const struct kw_command *cmd; /* may be NULL */
+    char prefix[KW_KEY_PREFIX_SIZE];
+    char user[NAME_SIZE];                     /* or several, separated by spaces */
+    char script[NAME_SIZE], title[NAME_SIZE]; /* the digest or function name, and the name in its comment */
+};
+
+struct sender {
+    uint64_t hash, at_us;
+    bool any_prefix; /* the node sees other keys than the client sent */
+    struct origin origin;
+};
+
+struct senders {
+    uv_mutex_t lock;
+    struct sender *rows; /* owned; allocated on first use */
+};
+
+struct execution {
+    struct origin origin;
+    struct kw_execution_id id;
+    uint32_t kind; /* includes the node, and is the same on every proxy */
+    uint64_t wall_s, us;
+    bool is_rechecked;
+    char node[KW_TOPO_ADDR_SIZE];
+};
+
+struct kw_executions {
+    _Atomic uint64_t slots[KW_SLOT_COUNT / 64 + 1];
+    uv_mutex_t lock;        /* for the next three fields */
+    struct execution *ring; /* owned; allocated on first use */
+    size_t count, next;
+    unsigned worker_count;
+    struct senders senders[];
+};
+
+struct kw_executions *kw_executions_new(unsigned worker_count) {
+    struct kw_executions *all = kw_calloc(1, sizeof(*all) + worker_count * sizeof(*all->senders));
+    all->worker_count = worker_count;
+    uv_mutex_init(&all->lock);
+    for (unsigned i = 0; i < worker_count; i++) uv_mutex_init(&all->senders[i].lock);
+    return all;
+}
+
+void kw_executions_free(struct kw_executions *all) {
+    for (unsigned i = 0; i < all->worker_count; i++) {
+        uv_mutex_destroy(&all->senders[i].lock);
+        kw_free(all->senders[i].rows);
+    }
+    uv_mutex_destroy(&all->lock);
+    kw_free(all->ring);
+    kw_free(all);
+}
+
+void kw_executions_reset(struct kw_executions *all) {
+    uv_mutex_lock(&all->lock);
+    all->count = all->next = 0;
+    uv_mutex_unlock(&all->lock);
+}
+
+/* ---- Identifying a command */
+
+static struct kw_arg logged_part(struct kw_arg arg) {
+    return (struct kw_arg){arg.data, arg.len < KW_EXECUTION_ARG_BYTES ? arg.len : KW_EXECUTION_ARG_BYTES};
+}
+
+static uint64_t hash_of(struct kw_arg arg) {
+    return (uint64_t)arg.len << 32 | kw_crc32(0, arg.data, logged_part(arg).len);
+}
+
+static void copy_name(char out[NAME_SIZE], struct kw_arg name) {
+    size_t len = name.len < NAME_SIZE ? name.len : NAME_SIZE - 1;
+    for (size_t i = 0; i < len; i++) out[i] = (char)(name.data[i] >= ' ' && name.data[i] <= '~' ? name.data[i] : '?');
+    out[len] = '\0';
+}
+
+static bool runs_script(const struct kw_command *cmd) {
+    return cmd && kw_name_rule_runs_script(kw_name_rule(cmd));
+}
+
+/* Returns the position of the first key, or 0. The last arguments may be missing. */
+static size_t first_key(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (runs_script(cmd)) return argc > 3 && !kw_arg_equals(argv[2], "0") ? 3 : 0;
+    if (cmd->first_key > 0) return (size_t)cmd->first_key < argc ? (size_t)cmd->first_key : 0;
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    size_t first = argc < KW_EXECUTION_ARGS && kw_command_keys(cmd, argv, argc, &keys) > 0 ? keys.pos[0] : 0;
+    kw_key_positions_deinit(&keys);
+    return first;
+}
+
+/* Fills in what the arguments tell. Reads only those of their bytes that a node logs. */
+static struct kw_execution_id identify(struct origin *origin, const struct kw_arg *full, size_t argc) {
+    KW_ASSERT(argc > 0 && argc <= KW_EXECUTION_ARGS);
+    if (argc > KW_WRAPPED_CALL_ARG + 2 && runs_script(kw_command_resolve((struct kw_arg[]){logged_part(full[0])}, 1)) &&
+        (kw_arg_is(&full[KW_WRAPPED_CALL_ARG], "evalsha") || kw_arg_is(&full[KW_WRAPPED_CALL_ARG], "evalsha_ro"))) {
+        full += KW_WRAPPED_CALL_ARG;
+        argc -= KW_WRAPPED_CALL_ARG;
+    }
+    struct kw_arg argv[KW_EXECUTION_ARGS] = {0};
+    for (size_t i = 0; i < argc; i++) argv[i] = logged_part(full[i]);
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    *origin = (struct origin){.cmd = cmd};
+    if (!cmd) return (struct kw_execution_id){0};
+    bool is_script = runs_script(cmd) && argc > 1;
+    origin->operation = hash_of(is_script ? full[1] : kw_arg_of(cmd->name));
+    if (is_script && cmd->traits & KW_TRAIT_SCRIPT_TEXT)
+        kw_script_title(argv[1].data, argv[1].len, origin->title);
+    else if (is_script)
+        copy_name(origin->script, argv[1]);
+    size_t key = first_key(cmd, argv, argc);
+    if (key) kw_key_prefix(argv[key], PREFIX_DEPTH, origin->prefix);
+    return (struct kw_execution_id){origin->operation, key ? hash_of(full[key]) : 0, 0};
+}
+
+/* ---- Senders */
+
+/* Reads a line such as "$5\r\n" of a valid frame, which may be cut off. Returns 0 at its end. */
+static size_t read_length(struct kw_arg *frames) {
+    struct kw_arg line = kw_arg_cut(frames, '\n');
+    return line.len > 2 ? (size_t)kw_signed_digits(line.data + 1, line.data + line.len) : 0;
+}
+
+/* Reads the first arguments of the next command, and returns their number. */
+static size_t read_command(struct kw_arg *frames, struct kw_arg argv[KW_EXECUTION_ARGS], bool is_last) {
+    size_t argc = 0;
+    for (size_t left = read_length(frames); left > 0 && !(is_last && argc == KW_EXECUTION_ARGS); left--) {
+        size_t len = read_length(frames);
+        if (frames->len < len + 2) {
+            frames->len = 0;
+            break;
+        }
+        if (argc < KW_EXECUTION_ARGS) argv[argc++] = (struct kw_arg){frames->data, len};
+        *frames = (struct kw_arg){frames->data + len + 2, frames->len - len - 2};
+    }
+    return argc;
+}
+
+static void remember(struct kw_worker *worker, const struct origin *origin, const struct kw_script *script,
+                     bool any_prefix) {
+    struct senders *senders = &worker->server->executions->senders[worker->index];
+    uint64_t hash = origin->operation ^ kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT, origin->prefix), origin->user);
+    uv_mutex_lock(&senders->lock);
+    if (!senders->rows) senders->rows = kw_calloc(SENDERS, sizeof(*senders->rows));
+    struct sender *row = &senders->rows[hash % SENDERS];
+    for (unsigned i = 1; i < PROBES && row->hash != hash; i++) {
+        struct sender *other = &senders->rows[(hash + i) % SENDERS];
+        if (other->hash == hash || other->at_us < row->at_us) row = other;
+    }
+    if (row->hash != hash) {
+        *row = (struct sender){hash, 0, any_prefix, *origin};
+        if (script) copy_name(row->origin.script, kw_arg_of(script->name));
+        if (script && !script->is_function && script->text.data)
+            kw_script_title(script->text.data, script->text.len, row->origin.title);
+    }
+    row->at_us = kw_worker_now_us(worker);
+    uv_mutex_unlock(&senders->lock);
+}
+
+static void mark_slot(struct kw_executions *all, int slot) {
+    unsigned bit = slot < 0 ? KW_SLOT_COUNT : (unsigned)slot;
+    uint64_t mask = UINT64_C(1) << bit % 64;
+    if (!(atomic_load(&all->slots[bit / 64]) & mask)) atomic_fetch_or(&all->slots[bit / 64], mask);
+}
+
+struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct kw_request *req) {
+    struct kw_execution_id id = {0};
+    const struct kw_request *sent =
+        !req->has_call && req->group && req->group->part_count && req->group->parts[0] ? req->group->parts[0] : req;
+    struct kw_arg frames = kw_frame_head(&sent->frame), argv[KW_EXECUTION_ARGS];
+    bool is_spread = req->group || req->flags & KW_REQF_LOCAL;
+    for (unsigned i = 0; i <= req->skip_total && i <= QUEUED_COMMANDS_MAX && frames.len > 0; i++) {
+        struct origin origin;
+        size_t argc = read_command(&frames, argv, i == req->skip_total);
+        if (argc == 0) break;
+        id = identify(&origin, argv, argc);
+        if (req->pipeline) copy_name(origin.user, kw_arg_of(kw_pipeline_client.user(req->pipeline)));
+        remember(worker, &origin, req->script, false);
+        if (!is_spread || !req->script || !req->script->runtime) continue;
+        origin.operation = hash_of(kw_arg_of(req->script->runtime->sha1)); /* the script that its hops run */
+        remember(worker, &origin, req->script, true);
+    }
+    mark_slot(worker->server->executions, is_spread ? -1 : req->slot);
+    const struct kw_topology *topology = worker->topology;
+    if (topology && !is_spread && !req->skip_total && req->slot >= 0 && topology->owner[req->slot] >= 0)
+        id.node = hash_of(kw_arg_of(topology->nodes[topology->owner[req->slot]].addr));
+    return id;
+}
+
+void kw_executions_take_slots(struct kw_executions *all, void (*fn)(void *ctx, unsigned slot), void *ctx) {
+    for (unsigned i = 0; i < KW_ARRAY_LEN(all->slots); i++) {
+        for (uint64_t bits = atomic_exchange(&all->slots[i], 0); bits; bits &= bits - 1)
+            fn(ctx, i * 64 + (unsigned)__builtin_ctzll(bits));
+    }
+}
+
+static void add_user(char list[NAME_SIZE], const char *user) {
+    for (struct kw_arg rest = kw_arg_of(list); rest.len > 0;) {
+        if (kw_arg_equals(kw_arg_cut(&rest, ' '), user)) return;
+    }
+    size_t len = strlen(list);
+    if (!user[0] || len + 1 + strlen(user) >= NAME_SIZE) return;
+    list[len] = ' ';
+    memcpy(list + len + 1, user, strlen(user) + 1);
+}
+
+/* Completes an origin with what the workers know. */
+static struct origin find_senders(struct kw_executions *all, const struct origin *logged) {
+    struct origin found = *logged;
+    uint64_t now_us = kw_clock_us();
+    for (struct senders *senders = all->senders; senders < all->senders + all->worker_count; senders++) {
+        uv_mutex_lock(&senders->lock);
+        for (const struct sender *row = senders->rows; row && row < senders->rows + SENDERS; row++) {
+            if (row->origin.operation != logged->operation || row->at_us + WINDOW_S * 1000000ULL < now_us) continue;
+            if (!row->any_prefix && strcmp(row->origin.prefix, logged->prefix) != 0) continue;
+            if (found.user[0])
+                add_user(found.user, row->origin.user);
+            else
+                found = row->origin;
+        }
+        uv_mutex_unlock(&senders->lock);
+    }
+    copy_name(found.title, kw_arg_of(found.title)); /* makes it printable */
+    return found;
+}
+
+/* ---- Executions */
+
+static const char *script_name(const struct origin *origin) {
+    return origin->title[0] ? origin->title : origin->script;
+}
+
+/* Appends a phrase such as: evalsha 'report' on order:* by user billing. */
+static void describe(const struct origin *origin, struct kw_str *out) {
+    kw_str_append_text(out, origin->cmd->name);
+    if (script_name(origin)[0]) kw_str_printf(out, " '%s'", script_name(origin));
+    if (origin->prefix[0]) kw_str_printf(out, " on %s", origin->prefix);
+    if (origin->user[0]) kw_str_printf(out, " by user%s %s", strchr(origin->user, ' ') ? "s" : "", origin->user);
+}
+
+/* Keyway's own monitoring commands are slow only when the host is short of CPU, and must not get the blame for that. */
+static bool is_monitoring(const struct origin *origin) {
+    static const char *const names[] = {"acl",     "cluster", "command",  "config",  "info",
+                                        "latency", "ping",    "replconf", "slowlog", "time"};
+    struct kw_arg name = {origin->cmd->name, strcspn(origin->cmd->name, "|")};
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
+        if (kw_arg_equals(name, names[i])) return true;
+    }
+    return kw_arg_equals(name, "eval_ro") && !origin->prefix[0] && !origin->user[0];
+}
+
+void kw_executions_add(struct kw_executions *all, const char *node, uint64_t wall_s, uint64_t us,
+                       const struct kw_arg *argv, size_t argc) {
+    static struct kw_log_limit limit;
+    struct origin logged;
+    struct execution run = {.id = identify(&logged, argv, argc), .wall_s = wall_s, .us = us};
+    if (wall_s + WINDOW_S <= kw_clock_wall_us() / 1000000) return;
+    /* The module's commands only wrap others, which the node logs too. */
+    if (!logged.cmd || kw_command_is_hidden(logged.cmd->name, logged.cmd->name_len)) return;
+    run.origin = find_senders(all, &logged);
+    if (is_monitoring(&run.origin)) return;
+    run.id.node = hash_of(kw_arg_of(node));
+    run.kind = kw_fnv1a_text(kw_fnv1a_text((uint32_t)(logged.operation ^ logged.operation >> 32), logged.prefix), node);
+    snprintf(run.node, sizeof(run.node), "%s", node);
+    if (us >= SLOW_SCRIPT_US && run.origin.script[0] && run.origin.user[0]) {
+        kw_log_limited(&limit, KW_LOG_WARNING,
+                       "Slow %s %s took %llums on node %s and blocked other commands there. Run KEYWAY CULPRITS for "
+                       "statistics. Do less work per call.",
+                       strlen(run.origin.script) == KW_SHA1_HEX ? "script" : "function", run.origin.script,
+                       (unsigned long long)us / 1000, node);
+    }
+    uv_mutex_lock(&all->lock);
+    if (!all->ring) all->ring = kw_calloc(EXECUTIONS, sizeof(*all->ring));
+    all->ring[all->next] = run;
+    all->next = (all->next + 1) % EXECUTIONS;
+    all->count += all->count < EXECUTIONS;
+    uv_mutex_unlock(&all->lock);
+}
+
+void kw_executions_recheck(struct kw_executions *all) {
+    uint64_t now_s = kw_clock_wall_us() / 1000000;
+    uv_mutex_lock(&all->lock);
+    for (size_t i = 0; i < all->count; i++) {
+        struct execution *run = &all->ring[i];
+        if (run->is_rechecked || run->origin.user[0]) continue;
+        run->origin = find_senders(all, &run->origin);
+        run->is_rechecked = run->wall_s + 1 < now_s;
+    }
+    uv_mutex_unlock(&all->lock);
+}
+
+uint64_t kw_executions_explain(struct kw_executions *all, const struct kw_execution_id *id, uint64_t wall_s,
+                               uint64_t total_us, struct kw_str *blocker) {
+    const struct execution *longest = NULL;
+    uint64_t own_us = 0;
+    if (!id->operation) return 0;
+    uv_mutex_lock(&all->lock);
+    for (size_t i = 0; i < all->count; i++) {
+        const struct execution *run = &all->ring[i];
+        if (run->wall_s > wall_s + 1 || run->wall_s + 1 < wall_s) continue;
+        if (run->id.operation == id->operation && run->id.key == id->key) {
+            if (run->us > own_us) own_us = run->us;
+        } else if (run->id.node == id->node && (!longest || run->us > longest->us)) {
+            longest = run;
+        }
+    }
+    if (!own_us && longest && 2 * longest->us >= total_us) describe(&longest->origin, blocker);
+    uv_mutex_unlock(&all->lock);
+    return own_us < total_us ? own_us : total_us;
+}
+
+uint64_t kw_executions_of_script(struct kw_executions *all, const char *name, uint64_t *slow_calls) {
+    uint64_t total_us = 0, now_s = kw_clock_wall_us() / 1000000;
+    uv_mutex_lock(&all->lock);
+    for (size_t i = 0; i < all->count; i++) {
+        const struct execution *run = &all->ring[i];
+        if (run->wall_s + WINDOW_S <= now_s || strncmp(run->origin.script, name, NAME_SIZE - 1) != 0) continue;
+        total_us += run->us;
+        *slow_calls += run->us >= SLOW_SCRIPT_US;
+    }
+    uv_mutex_unlock(&all->lock);
+    return total_us;
+}
+
+/* ---- Ranking */
+
+struct total {
+    const struct execution *example;
+    uint64_t calls, us, max_us;
+};
+
+static int longest_first(const void *a, const void *b) {
+    const struct total *x = a, *y = b;
+    return (x->us < y->us) - (x->us > y->us);
+}
+
+/* Sums the last `window_s` seconds by kind. The caller holds the lock while it uses the result, and frees it. */
+static struct total *rank(const struct kw_executions *all, unsigned window_s, size_t *count) {
+    struct total *totals = kw_calloc(all->count + 1, sizeof(*totals));
+    uint64_t now_s = kw_clock_wall_us() / 1000000;
+    *count = 0;
+    for (size_t i = 0; i < all->count; i++) {
+        const struct execution *run = &all->ring[i];
+        if (run->wall_s + window_s <= now_s) continue;
+        struct total *total = totals;
+        while (total->example && total->example->kind != run->kind) total++;
+        *count += !total->example;
+        if (!total->example || strlen(run->origin.user) > strlen(total->example->origin.user)) total->example = run;
+        total->calls++;
+        total->us += run->us;
+        if (run->us > total->max_us) total->max_us = run->us;
+    }
+    qsort(totals, *count, sizeof(*totals), longest_first);
+    return totals;
+}
+
+void kw_executions_print(struct kw_executions *all, size_t limit, int resp, struct kw_str *out) {
+    size_t count;
+    uv_mutex_lock(&all->lock);
+    struct total *totals = rank(all, WINDOW_S, &count);
+    if (count > limit) count = limit;
+    kw_str_resp_array(out, count);
+    for (const struct total *total = totals; total < totals + count; total++) {
+        const struct origin *origin = &total->example->origin;
+        kw_str_resp_map(out, resp, 9);
+        kw_str_resp_named_text(out, "command", origin->cmd->name);
+        kw_str_resp_named_text(out, "script", script_name(origin));
+        kw_str_resp_named_text(out, "user", origin->user);
+        kw_str_resp_named_text(out, "keys", origin->prefix);
+        kw_str_resp_named_text(out, "node", total->example->node);
+        kw_str_resp_named_int(out, "calls", (long long)total->calls);
+        kw_str_resp_named_int(out, "execution_us", (long long)total->us);
+        kw_str_resp_named_int(out, "max_us", (long long)total->max_us);
+        kw_str_resp_named_int(out, "id", total->example->kind);
+    }
+    uv_mutex_unlock(&all->lock);
+    kw_free(totals);
+}
+
+unsigned kw_executions_warning(struct kw_executions *all, struct kw_str *out) {
+    size_t count;
+    unsigned priority = 0;
+    uv_mutex_lock(&all->lock);
+    struct total *totals = rank(all, WARNING_S, &count);
+    for (const struct total *total = totals; total < totals + count && !priority; total++) {
+        unsigned percent = (unsigned)(total->us / 10000 / WARNING_S);
+        if (total->calls < (percent < 50 ? WARNING_CALLS : 2) || percent < WARNING_PERCENT) continue;
+        kw_str_printf(out, "A slow command keeps blocking node %s: ", total->example->node);
+        describe(&total->example->origin, out);
+        kw_str_printf(
+            out,
+            " ran %llu times in the last %ds, for %llums on average. All other commands on that node wait for it. "
+            "Do less work per call. Run `keyway-cli top` for the full ranking.",
+            (unsigned long long)total->calls, WARNING_S, (unsigned long long)(total->us / total->calls / 1000));
+        priority = total->example->origin.user[0] ? 2 * percent : percent; /* prefer the proxy that knows the sender */
+    }
+    uv_mutex_unlock(&all->lock);
+    kw_free(totals);
+    return priority;
+}
