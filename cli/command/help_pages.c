@@ -22,9 +22,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "status",
         .summary = "Show the health of shards, proxies and metadata nodes",
         .description =
-            "Queries the metadata service and lists the Redis nodes with their roles, replication "
-            "offsets and slots, the metadata nodes and their leader, the proxies, and any running "
-            "operations. Problems are listed first.\n\n"
+            "Lists problems first, and then the Redis nodes, proxies, metadata nodes and running operations.\n\n"
             "If the service is down or you do not run it, shows the shards as the proxy in --proxy sees them.",
         .examples = "# Check the cluster once\n"
                     "keyway-cli status --proxy 10.0.0.1:7379\n\n"
@@ -79,25 +77,36 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "top",
         .summary = "Show live throughput and latency",
         .usage = "[HOST:PORT] [options]",
-        .description = "Shows commands per second and latency for each proxy, shard and command. AVERAGE is "
-                       "measured on the proxies and includes the round trip to Redis. P50 and P99 are percentiles "
-                       "of the execution time on the Redis nodes. If the output is not a terminal, each refresh "
-                       "is appended to the previous one.\n\n" WITHOUT_META,
+        .description = "Shows throughput and latency by proxy, shard and command, and ranks slow commands by execution "
+                       "time.\n\n" WITHOUT_META,
         .examples = "# Watch the cluster until you press q\n"
                     "keyway-cli top --meta 10.0.0.1:7380\n\n"
                     "# Measure for 10 seconds and print the result as JSON\n"
                     "keyway-cli top --once --interval 10 --json",
     },
     {
+        .name = "memory",
+        .summary = "Find large keys, key prefixes and slots",
+        .usage = "[HOST:PORT] [options]",
+        .description = "Shows each node's memory, and measures every key with a throttled scan of the primaries. The "
+                       "status page shows the last complete result.",
+        .examples = "# Show the 5 largest\n"
+                    "keyway-cli memory --top 5",
+    },
+    {
+        .name = "locate",
+        .summary = "Show which shard has a key",
+        .usage = "KEY [options]",
+        .description = "Prints the key's shard, primary, slot, stored name and type.",
+        .examples = "# Locate a key\n"
+                    "keyway-cli locate user:17",
+    },
+    {
         .name = "slots",
         .summary = "Show how slots, keys and memory are distributed",
         .usage = "[HOST:PORT] [options]",
-        .description = "Lists each shard's slots and its share of the keys and memory. Also lists the slots with "
-                       "the most keys, with an example key for each, and the busiest slots according to the "
-                       "proxies' samples. On Redis 8.2 or Valkey 9.0 and later, it also shows the slots that use the "
-                       "most CPU if the nodes have 'cluster-slot-stats-enabled yes'.\n\n"
-                       "A slot cannot be split across shards. An oversized slot usually means that many keys have "
-                       "the same hash tag.\n\n" WITHOUT_META,
+        .description = "Lists each shard's slots, keys and memory, and the slots with the most memory, keys and "
+                       "traffic.\n\n" WITHOUT_META,
         .examples = "# Show the distribution and the 5 largest slots\n"
                     "keyway-cli slots --top 5",
     },

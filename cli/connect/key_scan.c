@@ -1,6 +1,7 @@
 /*
  * In each round of a scan, every node gets one pipeline: the queries for the keys of its last page, and the SCAN for
- * the next. Replies are read node by node while the other nodes work. Losing a node stops only that node's scan.
+ * the next. Replies are read node by node while the other nodes work. Losing a node stops only that node's scan. After
+ * BUSY, the rest of the page is sent again once the script has finished.
  */
 #include "cli/connect/key_scan.h"
 
@@ -9,12 +10,13 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "cli/connect/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
-enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000 };
+enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 200, BUSY_WAIT_MS = 15000 };
 
 struct scanner {
     struct kw_cli_pool_node *node; /* borrowed */
@@ -22,6 +24,8 @@ struct scanner {
     redisReply *page;              /* owned; the last SCAN reply, or NULL before the first */
     char cursor[24];
     unsigned long long seen;
+    size_t next; /* the first key of `page` that has no result yet */
+    bool busy;   /* a reply of this round was BUSY */
     bool done;
 };
 
@@ -34,7 +38,7 @@ static bool has_more(const struct scanner *scanner) {
 static void send_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
     const redisReply *keys = kw_redis_at(scanner->page, 1);
     if (scanner->node->link == NULL) return;
-    for (size_t i = 0; i < kw_redis_len(keys); i++) {
+    for (size_t i = scanner->next; i < kw_redis_len(keys); i++) {
         for (unsigned q = 0; q < scan->query_count; q++)
             (void)redisAppendCommand(scanner->node->link, scan->queries[q], keys->element[i]->str,
                                      (size_t)keys->element[i]->len);
@@ -52,9 +56,11 @@ static bool receive_key(struct scanner *scanner, const struct kw_cli_key_scan *s
     for (unsigned q = 0; q < scan->query_count && complete; q++) {
         replies[q] = kw_cli_pool_node_reply(scanner->node);
         complete = replies[q] != NULL;
+        scanner->busy |= kw_redis_is_error(replies[q], "BUSY ");
     }
+    scanner->next += !scanner->busy;
     struct kw_cli_key key = {.node = scanner->index, .name = name, .replies = replies};
-    if (complete && !kw_module_is_record(name->str, name->len) &&
+    if (complete && !scanner->busy && !kw_module_is_record(name->str, name->len) &&
         (scan->max_keys == 0 || scanner->seen < scan->max_keys)) {
         scan->on_key(scan->ctx, &key);
         scanner->seen++;
@@ -63,12 +69,34 @@ static bool receive_key(struct scanner *scanner, const struct kw_cli_key_scan *s
     return complete;
 }
 
+/* Returns the last reply to PING, which the caller frees. */
+static redisReply *wait_for_script(struct kw_cli_pool_node *node, unsigned wait_ms) {
+    uint64_t deadline_ms = kw_clock_ms() + wait_ms;
+    redisReply *reply;
+    do {
+        reply = kw_cli_pool_node_command(node, "PING");
+    } while (!kw_cli_screen_interrupted() && kw_cli_link_should_retry(reply, deadline_ms));
+    return reply;
+}
+
 static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
     const redisReply *keys = kw_redis_at(scanner->page, 1);
     bool more = has_more(scanner), complete = true;
-    for (size_t i = 0; i < kw_redis_len(keys) && complete; i++) complete = receive_key(scanner, scan, keys->element[i]);
+    scanner->busy = false;
+    for (size_t i = scanner->next; i < kw_redis_len(keys) && complete; i++)
+        complete = receive_key(scanner, scan, keys->element[i]);
+    redisReply *page = complete && more ? kw_cli_pool_node_reply(scanner->node) : NULL;
+    if (scanner->busy || kw_redis_is_error(page, "BUSY ")) {
+        freeReplyObject(page);
+        page = wait_for_script(scanner->node, scan->limit_ms > 0 ? 0 : BUSY_WAIT_MS);
+        if (kw_redis_text(page) != NULL) {
+            freeReplyObject(page);
+            return;
+        }
+    }
     freeReplyObject(scanner->page);
-    scanner->page = complete && more ? kw_cli_pool_node_reply(scanner->node) : NULL;
+    scanner->page = page;
+    scanner->next = 0;
     if (kw_redis_is(scanner->page, REDIS_REPLY_ERROR)) {
         scanner->node->rejects_scan = true;
         (void)snprintf(scanner->node->error, sizeof(scanner->node->error), "%.127s", scanner->page->str);

@@ -8,8 +8,10 @@
 #include <uv.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/secret.h"
 #include "cli/connect/tls.h"
+#include "cli/lib/process.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/seeds.h"
 
@@ -119,11 +121,21 @@ redisContext *kw_cli_link_open_at(const struct kw_cli_login *login, const char *
     return link;
 }
 
+bool kw_cli_link_should_retry(redisReply *reply, uint64_t deadline_ms) {
+    enum { RETRY_MS = 10 };
+    if (!kw_redis_is_error(reply, "BUSY ") || kw_clock_ms() >= deadline_ms) return false;
+    freeReplyObject(reply);
+    kw_process_pause_ms(RETRY_MS);
+    return true;
+}
+
 redisReply *kw_cli_link_ask(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
                             const char *command, char error[KW_CLI_LINK_ERROR_SIZE]) {
     (void)snprintf(error, KW_CLI_LINK_ERROR_SIZE, "no response");
     redisContext *link = kw_cli_link_open_at(login, address, timeout_ms, error, KW_CLI_LINK_ERROR_SIZE);
+    uint64_t deadline_ms = kw_clock_ms() + timeout_ms;
     redisReply *reply = kw_cli_link_command(link, command);
+    while (kw_cli_link_should_retry(reply, deadline_ms)) reply = kw_cli_link_command(link, command);
     redisFree(link);
     return reply;
 }

@@ -58,3 +58,6 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
 
 /* Returns the integer reply to `command`, or `fallback` for any other reply or none. */
 long long kw_cli_link_number(redisContext *link, const char *command, long long fallback);
+
+/* If `reply` is BUSY and it is not yet `deadline_ms`, frees it, pauses briefly and returns true. */
+bool kw_cli_link_should_retry(redisReply *reply, uint64_t deadline_ms);

@@ -23,6 +23,7 @@
 enum {
     TIMEOUT_MS = 3000,
     FAILED_NODE_TIMEOUT_MS = 300,
+    BUSY_WAIT_MS = 2000,
     MIN_TIMEOUT_MS = 50,
     SEED_TIMEOUT_MS = 1000,
     CONFIRMING_VIEWS = 16,
@@ -47,12 +48,45 @@ redisReply *kw_cli_pool_node_reply(struct kw_cli_pool_node *node) {
     return reply;
 }
 
+static void send_frame(struct kw_cli_pool_node *node, const char *frame, long long len) {
+    KW_ASSERT(len > 0);
+    if (node->link != NULL) (void)redisAppendFormattedCommand(node->link, frame, (size_t)len);
+    kw_cli_pool_node_flush(node);
+}
+
+/* Takes ownership of the reply to `frame`. Returns it, or the reply to a retry if it is BUSY. */
+static redisReply *retry_while_busy(struct kw_cli_pool_node *node, redisReply *reply, const char *frame,
+                                    long long len) {
+    uint64_t deadline_ms = node->stays_busy ? 0 : kw_clock_ms() + BUSY_WAIT_MS;
+    while (kw_cli_link_should_retry(reply, deadline_ms)) {
+        send_frame(node, frame, len);
+        reply = kw_cli_pool_node_reply(node);
+    }
+    node->stays_busy = kw_redis_is_error(reply, "BUSY ");
+    return reply;
+}
+
+/* Frees `frame`. */
+static redisReply *call(struct kw_cli_pool_node *node, char *frame, long long len) {
+    send_frame(node, frame, len);
+    redisReply *reply = retry_while_busy(node, kw_cli_pool_node_reply(node), frame, len);
+    redisFreeCommand(frame);
+    return reply;
+}
+
 redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *format, ...) {
+    char *frame;
     va_list args;
     va_start(args, format);
-    if (node->link != NULL) (void)redisvAppendCommand(node->link, format, args);
+    int len = redisvFormatCommand(&frame, format, args);
     va_end(args);
-    return kw_cli_pool_node_reply(node);
+    return call(node, frame, len);
+}
+
+redisReply *kw_cli_pool_node_command_argv(struct kw_cli_pool_node *node, int argc, const char **argv) {
+    char *frame;
+    long long len = redisFormatCommandArgv(&frame, argc, argv, NULL);
+    return call(node, frame, len);
 }
 
 static void node_connect(struct kw_cli_pool_node *node, const struct kw_cli_login *login) {
@@ -70,13 +104,12 @@ static void set_timeout(struct kw_cli_pool_node *node, uint64_t ms) {
 /* The nodes work in parallel, so they share one deadline. */
 redisReply **kw_cli_node_pool_broadcast(struct kw_cli_node_pool *pool, const char *format, ...) {
     redisReply **replies = (redisReply **)kw_calloc(pool->count + 1, sizeof(*replies));
-    for (unsigned i = 0; i < pool->count; i++) {
-        va_list args;
-        va_start(args, format);
-        if (pool->nodes[i].link != NULL) (void)redisvAppendCommand(pool->nodes[i].link, format, args);
-        va_end(args);
-        kw_cli_pool_node_flush(&pool->nodes[i]);
-    }
+    char *frame;
+    va_list args;
+    va_start(args, format);
+    int len = redisvFormatCommand(&frame, format, args);
+    va_end(args);
+    for (unsigned i = 0; i < pool->count; i++) send_frame(&pool->nodes[i], frame, len);
     uint64_t deadline_ms = kw_clock_ms() + TIMEOUT_MS;
     for (unsigned i = 0; i < pool->count; i++) {
         uint64_t now_ms = kw_clock_ms();
@@ -84,6 +117,8 @@ redisReply **kw_cli_node_pool_broadcast(struct kw_cli_node_pool *pool, const cha
         replies[i] = kw_cli_pool_node_reply(&pool->nodes[i]);
         set_timeout(&pool->nodes[i], TIMEOUT_MS);
     }
+    for (unsigned i = 0; i < pool->count; i++) replies[i] = retry_while_busy(&pool->nodes[i], replies[i], frame, len);
+    redisFreeCommand(frame);
     return replies;
 }
 

@@ -1,6 +1,7 @@
 /*
  * Holds a connection to every Redis node of a cluster, for read-only commands that inspect all of them. Every operation
- * has a timeout. A node that fails to respond is disconnected and keeps its error. Main thread.
+ * has a timeout. A node that fails to respond is disconnected and keeps its error. A command that fails with BUSY is
+ * retried for a while, unless it is pipelined. Main thread.
  */
 #pragma once
 
@@ -16,6 +17,7 @@ struct kw_cli_pool_node {
     unsigned shard;                  /* its shard ID; 0 if its shard has no slots */
     redisContext *link;              /* owned; NULL if the node is unreachable */
     bool stands_in;                  /* a replica that is scanned instead of its primary */
+    bool stays_busy;                 /* a script has outlasted one wait, so later commands do not wait for it */
     bool rejects_scan;
     char error[128]; /* why `link` is NULL, or the reply to that SCAN */
 };
@@ -52,6 +54,9 @@ void kw_cli_node_pool_free_replies(const struct kw_cli_node_pool *pool, redisRep
 
 /* Sends a command to one node and waits. Returns the reply, which the caller frees, or NULL if the node is gone. */
 redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *format, ...);
+
+/* Does the same for a command that is an array of strings. */
+redisReply *kw_cli_pool_node_command_argv(struct kw_cli_pool_node *node, int argc, const char **argv);
 
 /* Returns the key families that the metadata service has stored, or "". The text is valid until its next call. */
 const char *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool);

@@ -7,6 +7,7 @@
 #include <sys/socket.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/error.h"
 #include "cli/connect/link.h"
 #include "cli/lib/dry_run.h"
@@ -87,7 +88,11 @@ void kw_cli_redis_node_close(struct kw_cli_redis_node *node) {
 const char *kw_cli_redis_node_text(struct kw_cli_redis_node *node, const char *command) {
     KW_ASSERT(node->link != NULL);
     freeReplyObject(node->reply);
-    node->reply = kw_cli_link_command(node->link, command);
+    enum { BUSY_WAIT_MS = 2000 };
+    uint64_t deadline_ms = kw_clock_ms() + BUSY_WAIT_MS;
+    do {
+        node->reply = kw_cli_link_command(node->link, command);
+    } while (kw_cli_link_should_retry(node->reply, deadline_ms));
     if (kw_redis_text(node->reply) != NULL) return node->reply->str;
     const char *error = kw_redis_error(node->reply, node->reply == NULL ? "no response" : "unexpected reply type");
     char hint[HINT_SIZE];

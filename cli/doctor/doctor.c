@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"
+#include "cli/connect/link.h"
 #include "cli/inspect/advice.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
@@ -71,6 +72,20 @@ static void check_restore(struct kw_cli_doctor *doctor) {
     if (kw_redis_string(id)[0] != '\0') kw_cli_doctor_add(doctor, KW_FAULT_RESTORE, "A restore", NULL, NULL);
 }
 
+static void add_culprit(struct kw_cli_doctor *doctor, const char *warning) {
+    if (warning[0] != '\0') kw_cli_doctor_add(doctor, KW_FAULT_SLOW_COMMAND, warning, NULL, NULL);
+}
+
+/* Without the metadata service, only the proxy knows about slow commands. */
+static void check_proxy_culprit(struct kw_cli_doctor *doctor) {
+    char error[KW_CLI_LINK_ERROR_SIZE];
+    if (doctor->pool->meta != NULL || doctor->pool->proxy[0] == '\0') return;
+    redisReply *warning = kw_cli_link_ask(&kw_cli_credentials()->proxy, doctor->pool->proxy, KW_CLI_PROXY_TIMEOUT_MS,
+                                          "KEYWAY CULPRITS WARNING", error);
+    add_culprit(doctor, kw_redis_string(warning));
+    freeReplyObject(warning);
+}
+
 /* Checks the metadata nodes and the proxies. */
 static void check_meta_service(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
@@ -95,6 +110,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     doctor->unavailable_slots = (unsigned)kw_cli_status_unavailable_slots(&status);
     doctor->is_attached = kw_redis_map_int(status.status, "attached", 0) != 0;
     check_failover_pause(doctor, kw_redis_map_int(status.status, "failover_pause_ms", 0));
+    add_culprit(doctor, kw_redis_map_string(status.status, "culprit"));
     check_proxies(doctor, status.proxies);
     check_in_sync_sets(doctor);
     check_restore(doctor);
@@ -107,7 +123,8 @@ static void check_reachability(struct kw_cli_doctor *doctor) {
         const struct kw_cli_pool_node *node = &doctor->pool->nodes[i];
         const char *why = kw_redis_error(doctor->infos[i], node->error);
         if (kw_cli_doctor_info(doctor, i)[0] != '\0') continue;
-        bool busy = kw_redis_map_int(kw_redis_find_map(doctor->nodes, "id", node->topo->id), "busy", 0) == 1;
+        bool busy = node->stays_busy ||
+                    kw_redis_map_int(kw_redis_find_map(doctor->nodes, "id", node->topo->id), "busy", 0) == 1;
         kw_cli_doctor_add(doctor, busy ? KW_FAULT_BUSY : KW_FAULT_UNREACHABLE, node->topo->addr, busy ? NULL : why,
                           NULL);
     }
@@ -185,6 +202,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     doctor->infos = kw_cli_node_pool_broadcast(pool, "INFO default keyway");
     doctor->samples = kw_calloc(pool->count + 1, sizeof(*doctor->samples));
     check_meta_service(doctor);
+    check_proxy_culprit(doctor);
     check_reachability(doctor);
     check_availability(doctor);
     kw_cli_doctor_check_shards(doctor);

@@ -115,18 +115,22 @@ static void check_memory(struct kw_cli_doctor *doctor, unsigned node) {
     char detail[TEXT_SIZE], size[KW_CLI_AMOUNT_SIZE];
     unsigned long long limit = (unsigned long long)info_number(doctor, node, "maxmemory");
     unsigned long long total = (unsigned long long)info_number(doctor, node, "total_system_memory");
-    double percent = kw_cli_amount_percent((unsigned long long)info_number(doctor, node, "used_memory"), limit);
+    unsigned long long used = (unsigned long long)info_number(doctor, node, "used_memory");
+    unsigned long long needed_mb = (used > limit ? used : limit) * 3 / 2 / MEGABYTE + 1;
+    double percent = kw_cli_amount_percent(used, limit);
     if (limit == 0) {
         (void)host_memory_used(doctor, node, &others);
-        kw_cli_doctor_add_node(doctor, KW_FAULT_NO_LIMIT, node, NULL, "CONFIG SET maxmemory %llumb",
-                               total / 100 * LIMIT_PERCENT / (others + 1) / MEGABYTE);
+        unsigned long long share_mb = total / 100 * LIMIT_PERCENT / (others + 1) / MEGABYTE;
+        bool fits = kw_cli_amount_percent(used, share_mb * MEGABYTE) < FULL_PERCENT && share_mb > 0;
+        kw_cli_doctor_add_node(doctor, KW_FAULT_NO_LIMIT, node,
+                               fits ? NULL : "it has outgrown its share of the host, so add memory or shards",
+                               "CONFIG SET maxmemory %llumb", fits ? share_mb : needed_mb);
         return;
     }
     check_eviction(doctor, node);
     if (percent < FULL_PERCENT) return;
     (void)snprintf(detail, sizeof(detail), "%.0f%% of %s", percent, kw_cli_amount_bytes(size, limit));
-    kw_cli_doctor_add_node(doctor, KW_FAULT_FULL, node, detail, "CONFIG SET maxmemory %llumb",
-                           limit / MEGABYTE * 3 / 2);
+    kw_cli_doctor_add_node(doctor, KW_FAULT_FULL, node, detail, "CONFIG SET maxmemory %llumb", needed_mb);
 }
 
 /* ---- Process */
@@ -279,11 +283,6 @@ static void check_settings(struct kw_cli_doctor *doctor) {
 
 /* ---- Writes and scripts */
 
-static redisReply *send_probe(struct kw_cli_pool_node *node, int argc, const char **argv) {
-    if (node->link != NULL) (void)redisAppendCommandArgv(node->link, argc, argv, NULL);
-    return kw_cli_pool_node_reply(node);
-}
-
 /* Appends the error if one of the proxies' users may not write. Without registered proxies, tries the default name. */
 static void check_users(const struct kw_cli_doctor *doctor, struct kw_cli_pool_node *node, unsigned slot,
                         struct kw_str *error) {
@@ -292,7 +291,7 @@ static void check_users(const struct kw_cli_doctor *doctor, struct kw_cli_pool_n
     for (; user < end && error->len == 0; user += strlen(user) + 1) {
         struct kw_script_probe probe;
         kw_script_probe_init(&probe, slot, user);
-        redisReply *reply = send_probe(node, KW_USER_PROBE_ARGS, probe.user_argv);
+        redisReply *reply = kw_cli_pool_node_command_argv(node, KW_USER_PROBE_ARGS, probe.user_argv);
         if (kw_redis_is(reply, REDIS_REPLY_STRING)) kw_str_printf(error, KW_USER_PROBE_DENIED "%s", user, reply->str);
         freeReplyObject(reply);
     }
@@ -302,7 +301,7 @@ static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *
     struct kw_script_probe probe;
     struct kw_str error = {0}, text = {0};
     kw_script_probe_init(&probe, slot, NULL);
-    redisReply *reply = send_probe(node, KW_WRITE_PROBE_ARGS, probe.write_argv);
+    redisReply *reply = kw_cli_pool_node_command_argv(node, KW_WRITE_PROBE_ARGS, probe.write_argv);
     const char *failure = reply == NULL ? KW_WRITE_PROBE_TIMEOUT : kw_redis_error(reply, "");
     if (kw_write_probe_explain(failure) != NULL)
         kw_str_append_text(&error, failure);
@@ -325,7 +324,7 @@ static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *
 static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *node, unsigned slot) {
     struct kw_script_probe probe;
     kw_script_probe_init(&probe, slot, NULL);
-    redisReply *reply = send_probe(node, KW_SCRIPT_PROBE_ARGS, probe.argv);
+    redisReply *reply = kw_cli_pool_node_command_argv(node, KW_SCRIPT_PROBE_ARGS, probe.argv);
     if (reply == NULL) return;
     if (reply->type == REDIS_REPLY_ERROR && !kw_script_probe_is_inconclusive(reply->str))
         kw_cli_doctor_add(doctor, KW_FAULT_SCRIPTS, node->topo->addr, reply->str, "keyway-cli failover %s",
@@ -352,7 +351,7 @@ void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor) {
     redisReply **pages = kw_cli_node_pool_broadcast(pool, "CONFIG GET disable-thp");
     redisReply **users = kw_cli_node_pool_broadcast(pool, "ACL GETUSER default");
     for (unsigned i = 0; i < pool->count; i++) {
-        if (doctor->infos[i] == NULL) continue;
+        if (kw_cli_doctor_info(doctor, i)[0] == '\0') continue;
         check_persistence(doctor, i, saves[i]);
         check_restart(doctor, i, users[i]);
         check_memory(doctor, i);

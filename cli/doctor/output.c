@@ -46,6 +46,7 @@ static const struct fault_texts {
                               "The shard has one less copy of its data, and is unavailable if no copy is left. If the "
                               "node is running, check its SLOWLOG, the network and the password. Otherwise, start it."},
     [KW_FAULT_BUSY] = {"busy", "is busy", "are busy", KW_CLI_BUSY_ADVICE},
+    [KW_FAULT_SLOW_COMMAND] = {"slow-command", "", "", "More shards or proxies do not help."},
     [KW_FAULT_NO_REPLICA] = {"no-replica", "has no replica", "have no replica",
                              "If the primary fails, its keys are unavailable until it restarts, and may be lost. Add a "
                              "replica, or restart one "

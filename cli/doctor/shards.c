@@ -7,13 +7,15 @@
 #include <strings.h>
 
 #include "base/net/address.h"
+#include "cli/connect/attached_cluster.h"
 #include "cli/connect/key_names.h"
 #include "cli/connect/key_scan.h"
 #include "cli/doctor/doctor.h"
+#include "cli/inspect/memory.h"
 #include "cli/lib/format.h"
 #include "cluster/redis_reply.h"
 
-#define FIND_LARGE_KEYS "redis-cli -h PROXY_HOST -p PROXY_PORT --memkeys -i 0.1"
+#define FIND_LARGE_KEYS "keyway-cli memory"
 
 enum {
     MAX_LAG_BYTES = 8 * 1024 * 1024,
@@ -63,12 +65,13 @@ static void check_replica(struct kw_cli_doctor *doctor, unsigned node, const cha
     const char *info = kw_cli_doctor_info(doctor, node);
     long long lag_bytes =
         kw_redis_info_number(primary, "master_repl_offset") - kw_redis_info_number(info, "slave_repl_offset");
+    const redisReply *known = kw_redis_find_map(doctor->nodes, "id", doctor->pool->nodes[node].topo->id);
     if (info[0] == '\0' || primary[0] == '\0') return;
     if (kw_redis_info_number(info, "master_sync_in_progress") != 0 || kw_redis_info_number(info, "loading") != 0) {
         kw_cli_doctor_add_node(doctor, KW_FAULT_FULL_SYNC, node, NULL, "INFO replication");
     } else if (kw_redis_info_is(info, "master_link_status", "down")) {
         kw_cli_doctor_add_node(doctor, KW_FAULT_NO_LINK, node, NULL, "INFO replication");
-    } else if (lag_bytes > MAX_LAG_BYTES) {
+    } else if (lag_bytes > MAX_LAG_BYTES || (lag_bytes > 0 && kw_cli_node_is_out_of_sync(known))) {
         (void)snprintf(detail, sizeof(detail), "%s", kw_cli_amount_bytes(size, (unsigned long long)lag_bytes));
         kw_cli_doctor_add_node(doctor, KW_FAULT_REPLICA_LAG, node, detail, "INFO replication");
     }
@@ -139,12 +142,12 @@ static void check_balance(struct kw_cli_doctor *doctor, enum load load) {
 /* ---- Keys */
 
 /*
- * Samples each shard for very large keys, and for locks and rate limit counters that have no TTL. Locks and counters
+ * Samples each shard for locks and rate limit counters that have no TTL. Locks and counters
  * are recognized by words in their names.
  */
 
 enum { SAMPLE_KEYS = 1000, SAMPLE_SHARE = 50, SAMPLE_MS = 3000, LARGE_BYTES = 8 * 1024 * 1024, SHOWN_BYTES = 60 };
-enum { TYPE, TTL, SIZE };
+enum { TYPE, TTL };
 
 static const char *const limiter_words[] = {"limiter",   "ratelimit", "ratelimiter", "throttle",
                                             "throttled", "attempts",  "quota",       "rl"};
@@ -180,28 +183,22 @@ static void on_key(void *ctx, const struct kw_cli_key *key) {
     struct kw_cli_doctor *doctor = ctx;
     struct kw_cli_doctor_sample *sample = &doctor->samples[key->node];
     const char *type = kw_redis_string(key->replies[TYPE]);
-    long long bytes = kw_redis_int(key->replies[SIZE], 0);
     bool string = strcmp(type, "string") == 0, persistent = kw_redis_int(key->replies[TTL], 0) == -1;
     bool limiter = has_word(key->name, limiter_words, KW_ARRAY_LEN(limiter_words));
     bool lock = string && has_word(key->name, lock_words, KW_ARRAY_LEN(lock_words));
     sample->queues += strcmp(type, "list") == 0 || strcmp(type, "stream") == 0;
     sample->expiring += (limiter || lock) && !persistent;
-    if (bytes < LARGE_BYTES && !(persistent && (limiter || lock))) return;
+    if (!persistent || !(limiter || lock)) return;
     struct kw_str shown = {0};
-    char size[KW_CLI_AMOUNT_SIZE];
     kw_cli_keys_format(&shown, key->name->str, key->name->len, SHOWN_BYTES);
-    if (bytes >= LARGE_BYTES)
-        kw_cli_doctor_add(doctor, KW_FAULT_BIG_KEY, shown.data, kw_cli_amount_bytes(size, (unsigned long long)bytes),
-                          FIND_LARGE_KEYS);
-    if (persistent && (limiter || lock))
-        add_missing_ttl(doctor, lock ? KW_FAULT_LOCK : KW_FAULT_LIMITER, key, shown.data);
+    add_missing_ttl(doctor, lock ? KW_FAULT_LOCK : KW_FAULT_LIMITER, key, shown.data);
     kw_str_deinit(&shown);
 }
 
 static void check_keys(struct kw_cli_doctor *doctor) {
     struct kw_cli_key_scan scan = {
-        .queries = {[TYPE] = "TYPE %b", [TTL] = "PTTL %b", [SIZE] = "MEMORY USAGE %b"},
-        .query_count = 3,
+        .queries = {[TYPE] = "TYPE %b", [TTL] = "PTTL %b"},
+        .query_count = 2,
         .share = SAMPLE_SHARE,
         .max_keys = SAMPLE_KEYS,
         .limit_ms = SAMPLE_MS,
@@ -218,8 +215,23 @@ static void check_keys(struct kw_cli_doctor *doctor) {
     }
 }
 
+static void check_large_keys(struct kw_cli_doctor *doctor) {
+    struct kw_cli_memory memory;
+    char size[KW_CLI_AMOUNT_SIZE];
+    kw_cli_memory_scan(&memory, doctor->pool, KW_CLI_MEMORY_QUICK_MS);
+    const struct kw_cli_memory_list *keys = &memory.lists[KW_CLI_MEMORY_KEYS];
+    for (size_t i = 0; i < keys->count && keys->rows[i].bytes >= LARGE_BYTES; i++)
+        kw_cli_doctor_add(doctor, KW_FAULT_BIG_KEY, keys->rows[i].name, kw_cli_amount_bytes(size, keys->rows[i].bytes),
+                          FIND_LARGE_KEYS);
+    if (memory.is_partial)
+        kw_cli_line_add(&doctor->skipped,
+                        "The sizes of all but %llu keys. Run `" FIND_LARGE_KEYS "` to measure every key.", memory.keys);
+    kw_cli_memory_deinit(&memory);
+}
+
 void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor) {
     check_keys(doctor);
+    check_large_keys(doctor);
     check_slots(doctor);
     for (unsigned i = 0; i < doctor->pool->shard_count; i++) check_replicas(doctor, i);
     for (enum load load = 0; load < LOADS; load++) check_balance(doctor, load);

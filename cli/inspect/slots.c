@@ -1,5 +1,5 @@
 /*
- * `keyway-cli slots`: shows the slot map by shard, and the slots with the most keys or CPU time.
+ * `keyway-cli slots`: shows the slot map by shard, and the slots with the most memory, keys or CPU time.
  *
  * All primaries count their keys in parallel, with pipelines of CLUSTER COUNTKEYSINSLOT, which is O(1). An example key
  * from each of the largest slots usually reveals the hash tag responsible. CPU time per slot requires the server
@@ -12,6 +12,7 @@
 #include "cli/connect/key_names.h"
 #include "cli/connect/node_pool.h"
 #include "cli/inspect/hot_samples.h"
+#include "cli/inspect/memory.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
@@ -37,6 +38,7 @@ struct slot {
     unsigned slot, shard;        /* shard: its ID, or 0 if the slot is unassigned */
     unsigned long long keys, us; /* us: CPU time, or 0 if the server does not track it */
     char *name;                  /* owned; an example key, or NULL if not fetched */
+    bool was_busy;               /* its first count failed with BUSY */
 };
 
 struct shard {
@@ -51,6 +53,7 @@ struct map {
     struct shard *shards;          /* owned */
     unsigned long long keys;
     struct kw_cli_hot hot;
+    struct kw_cli_memory memory;
     bool has_cpu_stats; /* at least one server tracks CPU time per slot */
 };
 
@@ -70,6 +73,14 @@ static unsigned shard_of(const struct map *map, unsigned slot) {
     return owner_of(map, slot) != NULL ? owner_of(map, slot)->shard : 0;
 }
 
+/* Frees the reply. */
+static void add_count(struct map *map, struct slot *slot, redisReply *reply) {
+    slot->keys = (unsigned long long)kw_redis_int(reply, 0);
+    find_shard(map, slot->shard)->keys += slot->keys;
+    map->keys += slot->keys;
+    freeReplyObject(reply);
+}
+
 /* A round counts every ROUNDS-th slot, which gives each shard its share of the work. */
 static void keys_count(struct map *map, unsigned round) {
     for (unsigned slot = round; slot < KW_SLOT_COUNT; slot += ROUNDS) {
@@ -81,10 +92,13 @@ static void keys_count(struct map *map, unsigned round) {
         struct slot *at = &map->slots[slot];
         if (at->shard == 0) continue;
         redisReply *reply = kw_cli_pool_node_reply(owner_of(map, slot));
-        at->keys = (unsigned long long)kw_redis_int(reply, 0);
-        find_shard(map, at->shard)->keys += at->keys;
-        map->keys += at->keys;
-        freeReplyObject(reply);
+        at->was_busy = kw_redis_is_error(reply, "BUSY ");
+        add_count(map, at, reply);
+    }
+    for (unsigned slot = round; slot < KW_SLOT_COUNT; slot += ROUNDS) {
+        if (map->slots[slot].was_busy && !owner_of(map, slot)->stays_busy)
+            add_count(map, &map->slots[slot],
+                      kw_cli_pool_node_command(owner_of(map, slot), "CLUSTER COUNTKEYSINSLOT %u", slot));
     }
 }
 
@@ -233,6 +247,10 @@ static void print(struct map *map, struct kw_str *out) {
     shards_print(map, columns, out);
     unsigned unassigned = KW_SLOT_COUNT - map->pool->topology->owned_slots;
     if (unassigned > 0) kw_str_printf(out, "Unassigned slots: %u. Run `keyway-cli doctor` for details.\n", unassigned);
+    kw_cli_memory_print(&map->memory, KW_CLI_MEMORY_SLOTS, top, out);
+    if (map->memory.is_partial)
+        kw_str_printf(out, "Only %llu of %llu keys were measured. Run `keyway-cli memory` to measure all.\n",
+                      map->memory.keys, map->keys);
     kw_str_append_text(out, "\nSLOTS WITH THE MOST KEYS\n");
     top_print(map, false, columns, out);
     skew_print(map, false, out);
@@ -268,7 +286,9 @@ static json_t *to_json(const struct map *map) {
         json_array_append_new(used, json_pack("{si si sI}", "slot", row->slot, "shard", shard_of(map, row->slot),
                                               "per_second", row->per_second));
     }
-    return json_pack("{sI so so so}", "keys", map->keys, "shards", shards, "slots", slots, "used", used);
+    return json_pack("{sI so so so so sb}", "keys", map->keys, "shards", shards, "slots", slots, "used", used, "memory",
+                     kw_cli_memory_json(&map->memory, KW_CLI_MEMORY_SLOTS, top), "memory_partial",
+                     map->memory.is_partial);
 }
 
 /* ---- Command */
@@ -285,6 +305,7 @@ static int inspect(struct map *map, const struct kw_cli_context *cli) {
     kw_cli_hot_fetch(&map->hot, map->pool, cli->only_proxy, "HOTSLOTS", top);
     for (unsigned round = 0; round < ROUNDS; round++) keys_count(map, round);
     fetch_node_stats(map);
+    kw_cli_memory_scan(&map->memory, map->pool, KW_CLI_MEMORY_QUICK_MS);
     qsort(map->slots, KW_SLOT_COUNT, sizeof(*map->slots), by_keys);
     fetch_example_keys(map);
     if (cli->json)
@@ -301,6 +322,7 @@ static int run(struct kw_cli_context *cli) {
     for (unsigned i = 0; i < KW_SLOT_COUNT; i++) kw_free(map.slots[i].name);
     kw_free(map.slots);
     kw_free(map.shards);
+    kw_cli_memory_deinit(&map.memory);
     kw_cli_hot_deinit(&map.hot);
     return code;
 }

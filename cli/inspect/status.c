@@ -56,6 +56,7 @@ static void read_proxy(struct kw_cli_status *status, const struct kw_cli_target 
     redisContext *proxy = kw_cli_link_open_any_proxy(target->proxies, target->proxy_count, TIMEOUT_MS,
                                                      status->proxy_address, error, sizeof(error));
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway metadata");
+    status->proxy_warning = kw_cli_link_command(proxy, "KEYWAY CULPRITS WARNING");
     redisFree(proxy);
     if (strstr(kw_redis_string(info), "\nproxy_id:") == NULL || info->type == REDIS_REPLY_ERROR) {
         freeReplyObject(info);
@@ -105,8 +106,11 @@ static json_t *proxy_view_json(const struct kw_cli_status *status, json_t *objec
                                                 kw_json_text(shard.primary), "slot_count", shard.slots, "replica_count",
                                                 shard.replicas, "down", strcmp(shard.state, "ok") != 0));
     }
-    return kw_cli_json_add(object, "{sI s[] sn so so}", "unavailable_slots", status->proxy_unavailable_slots,
-                           "warnings", "metadata", "proxy", kw_json_text(status->proxy_address), "shards", shards);
+    json_t *warnings = json_array();
+    if (kw_redis_string(status->proxy_warning)[0] != '\0')
+        json_array_append_new(warnings, kw_cli_json_value(status->proxy_warning));
+    return kw_cli_json_add(object, "{sI so sn so so}", "unavailable_slots", status->proxy_unavailable_slots, "warnings",
+                           warnings, "metadata", "proxy", kw_json_text(status->proxy_address), "shards", shards);
 }
 
 /* ---- The view of the metadata service */
@@ -309,8 +313,8 @@ static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *l
 }
 
 void kw_cli_status_deinit(struct kw_cli_status *status) {
-    redisReply *replies[] = {status->status,  status->shards,     status->nodes,
-                             status->proxies, status->operations, status->proxy_info};
+    redisReply *replies[] = {status->status,     status->shards,     status->nodes,        status->proxies,
+                             status->operations, status->proxy_info, status->proxy_warning};
     for (size_t i = 0; i < KW_ARRAY_LEN(replies); i++) freeReplyObject(replies[i]);
     kw_str_deinit(&status->reasons);
     memset(status, 0, sizeof(*status));
@@ -330,6 +334,8 @@ static int exit_code(const struct kw_cli_status *status) {
 /* ---- Output */
 
 #define REASON_MARK "  ! "
+
+static bool verbose;
 
 static const char *cluster_state_name(const struct kw_cli_status *status) {
     switch (exit_code(status)) {
@@ -367,6 +373,21 @@ static const char *node_state_name(const redisReply *node) {
     return kw_cli_node_is_out_of_sync(node) ? sync : "ok";
 }
 
+static void bytes_cell(struct kw_cli_table *table, long long bytes) {
+    char size[KW_CLI_AMOUNT_SIZE];
+    kw_cli_table_text(table, bytes >= 0 ? kw_cli_amount_bytes(size, (unsigned long long)bytes) : "");
+}
+
+static void memory_cell(struct kw_cli_table *table, const redisReply *node) {
+    long long used = kw_redis_map_int(node, "memory", -1), limit = kw_redis_map_int(node, "maxmemory", 0);
+    char size[KW_CLI_AMOUNT_SIZE];
+    if (limit > 0)
+        kw_cli_table_format(table, "%s (%lld%%)", kw_cli_amount_bytes(size, (unsigned long long)used),
+                            used * 100 / limit);
+    else
+        bytes_cell(table, used);
+}
+
 /* Adds a node's row. `shard` is NULL for a node that owns no slots. */
 static void node_row(struct kw_cli_table *table, size_t number, const char *role, const char *address,
                      const redisReply *node, const redisReply *shard) {
@@ -376,8 +397,9 @@ static void node_row(struct kw_cli_table *table, size_t number, const char *role
     kw_cli_table_text(table, address);
     kw_cli_table_format(table, "%.8s", kw_redis_map_string(node, "id"));
     kw_cli_table_text(table, node != NULL ? node_state_name(node) : "?");
-    number_cell(table, kw_redis_map_int(node, "offset", -1));
-    number_cell(table, strcmp(role, "primary") == 0 ? -1 : kw_redis_map_int(node, "lag", -1));
+    memory_cell(table, node);
+    if (verbose) number_cell(table, kw_redis_map_int(node, "offset", -1));
+    bytes_cell(table, strcmp(role, "primary") == 0 ? -1 : kw_redis_map_int(node, "lag", -1));
     number_cell(table, shard != NULL ? kw_redis_map_int(shard, "slot_count", 0) : -1);
     ranges_print(kw_redis_map_get(shard, "slots"), &ranges);
     kw_cli_table_text(table, ranges.len > 0 ? ranges.data : "");
@@ -411,7 +433,10 @@ static void shards_rows(struct kw_cli_table *table, const redisReply *shards, co
 
 void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, unsigned width, struct kw_str *out) {
     struct kw_cli_table table = {
-        .titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">OFFSET", ">LAG", ">SLOTS", "RANGES"}};
+        .titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", ">LAG", ">SLOTS", "RANGES"}};
+    if (verbose)
+        table = (struct kw_cli_table){
+            .titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", ">OFFSET", ">LAG", ">SLOTS", "RANGES"}};
     shards_rows(&table, shards, nodes);
     KW_REDIS_FOREACH (node, nodes) {
         bool shown = kw_redis_find_map(shards, "primary", kw_redis_map_string(node, "id")) != NULL ||
@@ -437,27 +462,34 @@ void kw_cli_status_exposure_print(const redisReply *shards, unsigned width, stru
     kw_cli_table_print(&table, width, out);
 }
 
-void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
+static void members_print(const struct kw_cli_status *status, bool with_raft, unsigned width, struct kw_str *out) {
     const redisReply *members = kw_redis_map_get(status->status, "members");
     struct kw_cli_table table = {
         .titles = {">ID", "ADDRESS", ">RAFT", "ROLE", ">TERM", ">APPLIED", ">MATCH", ">FORMAT", "STATE"}};
+    if (!with_raft) table = (struct kw_cli_table){.titles = {">ID", "ADDRESS", "ROLE", "STATE"}};
     for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         const redisReply *map = kw_redis_at(members, i);
         const struct kw_cli_meta_view *member = &status->members[i];
         long long match = kw_redis_map_int(map, "match_index", 0), level = kw_redis_map_int(map, "format_level", 0);
         kw_cli_table_number(&table, kw_redis_map_int(map, "id", 0));
         kw_cli_table_text(&table, kw_redis_map_string(map, "address"));
-        kw_cli_table_number(&table, kw_redis_map_int(map, "raft_port", 0));
+        if (with_raft) kw_cli_table_number(&table, kw_redis_map_int(map, "raft_port", 0));
         kw_cli_table_text(&table, member->role);
-        number_cell(&table, member->reachable ? member->term : -1);
-        number_cell(&table, member->reachable ? member->applied_index : -1);
-        number_cell(&table, match > 0 ? match : -1);
-        number_cell(&table, level > 0 ? level : -1);
+        if (with_raft) {
+            number_cell(&table, member->reachable ? member->term : -1);
+            number_cell(&table, member->reachable ? member->applied_index : -1);
+            number_cell(&table, match > 0 ? match : -1);
+            number_cell(&table, level > 0 ? level : -1);
+        }
         kw_cli_table_text(&table, !member->reachable                       ? member->error
                                   : kw_redis_map_int(map, "voter", 1) == 0 ? "ok, not voting yet"
                                                                            : "ok");
     }
     kw_cli_table_print(&table, width, out);
+}
+
+void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
+    members_print(status, true, width, out);
 }
 
 void kw_cli_status_proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out) {
@@ -493,33 +525,62 @@ static void operations_print(const redisReply *operations, unsigned width, struc
     kw_cli_table_print(&table, width, out);
 }
 
-static void summary_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
-    const redisReply *map = status->status;
-    const redisReply *warnings = kw_redis_map_get(status->status, "warnings");
-    kw_str_printf(out, "Cluster %s: %s\n", kw_redis_map_string(map, "cluster"), cluster_state_name(status));
+/* Prints the state after the caller's "Cluster", and then the problems and warnings. */
+static void verdict_print(const struct kw_cli_status *status, redisReply *const *warnings, size_t count, unsigned width,
+                          struct kw_str *out) {
+    kw_str_printf(out, ": %s", cluster_state_name(status));
+    if (count > 0 && exit_code(status) == KW_EXIT_OK)
+        kw_str_printf(out, ", with %zu warning%s", count, KW_CLI_PLURAL(count));
+    kw_str_append_text(out, "\n");
     kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons, width);
-    if (kw_redis_len(warnings) > 0) kw_str_append_text(out, "\nWARNINGS\n");
-    for (size_t i = 0; i < kw_redis_len(warnings); i++) {
-        const char *text = kw_redis_string(kw_redis_at(warnings, i));
+    if (count > 0) kw_str_append_text(out, "\nWARNINGS\n");
+    for (size_t i = 0; i < count; i++) {
+        const char *text = kw_redis_string(warnings[i]);
         kw_cli_paragraph_print(out, REASON_MARK, text, strlen(text), width);
     }
-    long long leader = kw_redis_map_int(map, "leader", 0);
-    if (leader != 0)
-        kw_str_printf(out, "\nmetadata  leader %lld (%s)", leader, kw_redis_map_string(map, "leader_address"));
-    else
-        kw_str_append_text(out, "\nmetadata  no leader");
-    kw_str_printf(out, ", term %lld, applied %lld", kw_redis_map_int(map, "term", 0),
-                  kw_redis_map_int(map, "applied_index", 0));
-    long long epoch = kw_redis_map_int(map, "recovery_epoch", 0);
-    if (epoch > 0) kw_str_printf(out, ", recovery epoch %lld", epoch);
-    long long level = kw_redis_map_int(map, "format_level", 0);
-    if (level > 0) kw_str_printf(out, ", format level %lld", level);
+}
+
+static void data_print(const redisReply *nodes, struct kw_str *out) {
+    char size[KW_CLI_AMOUNT_SIZE];
+    long long keys = 0, bytes = 0;
+    bool is_partial = false;
+    KW_REDIS_FOREACH (node, nodes) {
+        if (kw_redis_map_int(node, "slots", 0) == 0) continue;
+        long long used = kw_redis_map_int(node, "memory", -1);
+        is_partial |= used < 0;
+        if (used < 0) continue;
+        bytes += used;
+        keys += kw_redis_map_int(node, "key_count", 0);
+    }
+    if (bytes == 0) return;
+    kw_str_printf(out, "memory    %s and %lld key%s on the %sprimaries\n",
+                  kw_cli_amount_bytes(size, (unsigned long long)bytes), keys, KW_CLI_PLURAL(keys),
+                  is_partial ? "reachable " : "");
+}
+
+static void summary_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
+    const redisReply *map = status->status, *warnings = kw_redis_map_get(map, "warnings");
+    kw_str_printf(out, "Cluster %s", kw_redis_map_string(map, "cluster"));
+    verdict_print(status, warnings != NULL ? warnings->element : NULL, kw_redis_len(warnings), width, out);
     long long unavailable = kw_cli_status_unavailable_slots(status);
     long long shards = kw_redis_map_int(map, "shards", 0), nodes = kw_redis_map_int(map, "nodes", 0);
-    kw_str_printf(out, "\ncluster   %lld shard%s, %lld node%s, %lld of %d slots %s, slot map version %lld\n", shards,
-                  KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes),
-                  unavailable > 0 ? unavailable : kw_redis_map_int(map, "slots", 0), KW_SLOT_COUNT,
-                  unavailable > 0 ? "unavailable" : "assigned", kw_redis_map_int(map, "map_version", 0));
+    kw_str_printf(out, "\ncluster   %lld shard%s, %lld node%s, %lld of %d slots %s\n", shards, KW_CLI_PLURAL(shards),
+                  nodes, KW_CLI_PLURAL(nodes), unavailable > 0 ? unavailable : kw_redis_map_int(map, "slots", 0),
+                  KW_SLOT_COUNT, unavailable > 0 ? "unavailable" : "assigned");
+    data_print(status->nodes, out);
+    long long leader = kw_redis_map_int(map, "leader", 0);
+    size_t members = kw_redis_len(kw_redis_map_get(map, "members"));
+    kw_str_printf(out, "metadata  %zu node%s, ", members, KW_CLI_PLURAL(members));
+    if (leader != 0)
+        kw_str_printf(out, "leader %lld (%s)\n", leader, kw_redis_map_string(map, "leader_address"));
+    else
+        kw_str_append_text(out, "no leader\n");
+    if (!verbose) return;
+    kw_str_printf(out,
+                  "          term %lld, applied %lld, recovery epoch %lld, format level %lld, slot map version %lld\n",
+                  kw_redis_map_int(map, "term", 0), kw_redis_map_int(map, "applied_index", 0),
+                  kw_redis_map_int(map, "recovery_epoch", 0), kw_redis_map_int(map, "format_level", 0),
+                  kw_redis_map_int(map, "map_version", 0));
 }
 
 /* Formats the status as tables. */
@@ -529,14 +590,12 @@ static void status_print(const struct kw_cli_status *status, unsigned width, str
         return;
     }
     if (status->proxy_info != NULL) {
-        kw_str_printf(out, "Cluster: %s\n", cluster_state_name(status));
-        kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons, width);
+        kw_str_append_text(out, "Cluster");
+        verdict_print(status, &status->proxy_warning, kw_redis_string(status->proxy_warning)[0] != '\0', width, out);
         proxy_view_print(status, width, out);
         return;
     }
     summary_print(status, width, out);
-    kw_str_append_text(out, "\nMETADATA NODES\n");
-    kw_cli_status_members_print(status, width, out);
     if (kw_redis_len(status->shards) + kw_redis_len(status->nodes) > 0) {
         kw_str_append_text(out, "\nSHARDS\n");
         kw_cli_status_shards_print(status->shards, status->nodes, width, out);
@@ -549,6 +608,8 @@ static void status_print(const struct kw_cli_status *status, unsigned width, str
     } else {
         kw_str_append_text(out, "\nNo proxies are registered.\n");
     }
+    kw_str_append_text(out, "\nMETADATA NODES\n");
+    members_print(status, verbose, width, out);
     if (kw_redis_len(status->operations) > 0) {
         kw_str_append_text(out, "\nOPERATIONS\n");
         operations_print(status->operations, width, out);
@@ -600,6 +661,7 @@ static bool watch;
 
 static const struct kw_cli_option options[] = {
     {"watch", NULL, "Refresh every second until you press q or Ctrl-C", .flag = &watch},
+    {"verbose", NULL, "Add offsets, Raft terms, indexes and format levels", .flag = &verbose},
     {"json", NULL, "Print output as JSON, one line per refresh", .flag = &kw_cli.json},
     {0},
 };

@@ -19,6 +19,7 @@ struct kw_cli_status {
     redisReply *operations;
     struct kw_cli_meta_view members[KW_CLI_STATUS_MEMBERS_MAX]; /* in the order of `members` in status */
     redisReply *proxy_info;                                     /* owned; if set, it replaces all other replies */
+    redisReply *proxy_warning;                                  /* owned; about a slow command */
     char proxy_address[KW_CLI_ADDRESS_SIZE];
     long long proxy_unavailable_slots;
     struct kw_str reasons; /* owned; why the cluster is degraded, one per line */

@@ -31,6 +31,7 @@ struct top_row {
     char name[NAME_SIZE];
     unsigned long long calls, errors;
     unsigned long long us;             /* on a proxy: total time from parsing to reply */
+    unsigned long long node_us;        /* execution time on the nodes */
     unsigned long long times[BUCKETS]; /* latency histogram: calls that took about 2^i microseconds */
 };
 
@@ -51,7 +52,7 @@ struct top_source {
     struct top_row times_before;   /* a proxy's histogram, which covers all commands */
     struct top_row times;          /* its increase */
     bool seen;                     /* `before` is set */
-    bool reachable;
+    bool reachable, busy;          /* it has returned a sample; it is running a long command instead */
     long long clients, memory, keys, in_flight, waiting;
     double cpu_before_s, cpu_s; /* CPU time of the server's main thread */
 };
@@ -83,6 +84,7 @@ static void row_add(struct top_row *sum, const struct top_row *row) {
     sum->calls += row->calls;
     sum->errors += row->errors;
     sum->us += row->us;
+    sum->node_us += row->node_us;
     for (unsigned i = 0; i < BUCKETS; i++) sum->times[i] += row->times[i];
 }
 
@@ -122,7 +124,7 @@ static void row_subtract(struct top_row *row, const struct top_row *old) {
 static bool is_internal(const char *name) {
     static const char *const list[] = {"info",   "ping",  "cluster", "latency", "replconf", "psync",    "config",
                                        "client", "hello", "auth",    "command", "keyway",   "readonly", "role",
-                                       "dbsize", "acl",   "asking",  "wait",    "kw.slots"};
+                                       "dbsize", "acl",   "asking",  "wait",    "slowlog",  "kw.slots"};
     size_t len = strcspn(name, "|");
     for (size_t i = 0; i < KW_ARRAY_LEN(list); i++) {
         if (strlen(list[i]) == len && strncmp(name, list[i], len) == 0) return true;
@@ -219,7 +221,9 @@ static void receive_sample(struct top_source *source) {
     kw_free(source->delta.rows);
     source->delta = (struct top_table){0};
     const char *text = kw_redis_string(info);
-    source->reachable = text[0] != '\0';
+    source->busy = kw_redis_is_error(info, "BUSY ") || kw_redis_is_error(times, "BUSY ");
+    source->reachable = text[0] != '\0' && !source->busy;
+    source->seen &= source->reachable; /* the next increase would span two intervals */
     if (source->reachable) {
         gauges_read(source, text);
         if (source->shard == 0) proxy_histogram_read(source, text);
@@ -239,20 +243,38 @@ static void receive_sample(struct top_source *source) {
     freeReplyObject(times);
 }
 
-/* Samples the counters of every source. */
+static void request_sample(const struct top_source *source) {
+    if (source->at == NULL || source->at->link == NULL) return;
+    (void)redisAppendCommand(source->at->link, source->shard > 0 ? "INFO clients memory cpu commandstats keyspace"
+                                                                 : "INFO clients commandstats keyway");
+    if (source->shard > 0) (void)redisAppendCommand(source->at->link, "LATENCY HISTOGRAM");
+    kw_cli_pool_node_flush(source->at);
+}
+
+/* During a long command other than a script, a node does not reply. The metadata service can tell that from a failure.
+ */
+static void find_busy_nodes(struct top *top) {
+    const redisReply *nodes = NULL;
+    for (size_t i = 0; i < top->count && top->cli->pool.meta != NULL; i++) {
+        struct top_source *source = &top->sources[i];
+        if (source->shard == 0 || source->at == NULL || source->reachable || source->busy) continue;
+        if (nodes == NULL) nodes = kw_cli_meta_call(top->cli->pool.meta, KW_CLI_META_ANY, "NODES", NULL);
+        if (nodes == NULL) return;
+        source->busy = kw_redis_map_int(kw_redis_find_map(nodes, "address", source->address), "busy", 0) == 1;
+        if (source->busy) top->opened_ms = 0; /* reconnect at the next refresh */
+    }
+}
+
+/* Samples the counters of every source. It first waits for running scripts, so that all samples are of the same moment.
+ */
 static void top_sample(struct top *top) {
+    kw_cli_node_pool_free_replies(&top->cli->pool, kw_cli_node_pool_broadcast(&top->cli->pool, "PING"));
     uint64_t now_ms = kw_clock_ms();
     top->seconds = top->sampled_ms > 0 ? (double)(now_ms - top->sampled_ms) / 1000 : 0;
     top->sampled_ms = now_ms;
-    for (size_t i = 0; i < top->count; i++) {
-        struct top_source *source = &top->sources[i];
-        if (source->at == NULL || source->at->link == NULL) continue;
-        (void)redisAppendCommand(source->at->link, source->shard > 0 ? "INFO clients memory cpu commandstats keyspace"
-                                                                     : "INFO clients commandstats keyway");
-        if (source->shard > 0) (void)redisAppendCommand(source->at->link, "LATENCY HISTOGRAM");
-        kw_cli_pool_node_flush(source->at);
-    }
+    for (size_t i = 0; i < top->count; i++) request_sample(&top->sources[i]);
     for (size_t i = 0; i < top->count; i++) receive_sample(&top->sources[i]);
+    find_busy_nodes(top);
 }
 
 /* ---- Discovery */
@@ -331,17 +353,55 @@ static void top_close(struct top *top) {
 
 /* ---- Totals */
 
-enum { COMMANDS_SHOWN = 15, PREFIXES_SHOWN = 3 };
+enum { COMMANDS_SHOWN = 15, PREFIXES_SHOWN = 3, CULPRITS_SHOWN = 5 };
 
 struct sums {
     struct top_table commands; /* owned; call counts come from the proxies, if there are any */
     struct top_row proxies, nodes;
     unsigned proxy_count;
+    json_t *culprits;   /* owned; rows of KEYWAY CULPRITS */
     redisReply *advice; /* owned; may be NULL */
 };
 
-static int by_calls(const void *a, const void *b) {
+static long long number_of(const json_t *row, const char *name) {
+    return json_integer_value(json_object_get(row, name));
+}
+
+static const char *text_of(const json_t *row, const char *name) {
+    const char *text = json_string_value(json_object_get(row, name));
+    return text != NULL ? text : "";
+}
+
+/* Inserts a row in order of execution time. The proxies read the same logs, but only some of them know the sender. */
+static void add_culprit(json_t *list, json_t *row) {
+    size_t at = 0;
+    for (size_t i = 0; i < json_array_size(list); i++) {
+        const json_t *other = json_array_get(list, i);
+        if (number_of(other, "id") != number_of(row, "id")) continue;
+        if (strlen(text_of(other, "user")) >= strlen(text_of(row, "user"))) return;
+        json_array_remove(list, i);
+    }
+    while (at < json_array_size(list) &&
+           number_of(json_array_get(list, at), "execution_us") > number_of(row, "execution_us"))
+        at++;
+    json_array_insert(list, at, row);
+}
+
+static json_t *fetch_culprits(const struct top *top) {
+    json_t *list = json_array();
+    for (size_t i = 0; i < top->count && top->sources[i].shard == 0; i++) {
+        redisReply *reply = kw_cli_pool_node_command(top->sources[i].at, "KEYWAY CULPRITS");
+        json_t *rows = kw_cli_json_maps(reply);
+        for (size_t n = 0; n < json_array_size(rows); n++) add_culprit(list, json_array_get(rows, n));
+        json_decref(rows);
+        freeReplyObject(reply);
+    }
+    return list;
+}
+
+static int by_node_time(const void *a, const void *b) {
     const struct top_row *one = a, *other = b;
+    if (one->node_us != other->node_us) return one->node_us > other->node_us ? -1 : 1;
     if (one->calls != other->calls) return one->calls > other->calls ? -1 : 1;
     return strcmp(one->name, other->name);
 }
@@ -352,18 +412,20 @@ static void source_sum(struct sums *sums, const struct top_source *source) {
     for (size_t i = 0; i < source->delta.count; i++) {
         struct top_row row = source->delta.rows[i];
         row_add(node ? &sums->nodes : &sums->proxies, &row);
+        if (node) row.node_us = row.us;
         if (node && sums->proxy_count > 0) row.calls = row.errors = row.us = 0;
         if (row.calls > 0 || row_percentile(&row, 100) > 0) row_add(row_of(&sums->commands, row.name), &row);
     }
 }
 
 static struct sums compute_sums(const struct top *top) {
-    struct sums sums = {.advice = kw_cli_advice_fetch(&top->cli->pool)};
+    struct sums sums = {.culprits = fetch_culprits(top), .advice = kw_cli_advice_fetch(&top->cli->pool)};
     for (size_t i = 0; i < top->count; i++) sums.proxy_count += top->sources[i].shard == 0 && top->sources[i].reachable;
     for (size_t i = 0; i < top->count; i++) {
         if (top->sources[i].reachable) source_sum(&sums, &top->sources[i]);
     }
-    if (sums.commands.count > 0) qsort(sums.commands.rows, sums.commands.count, sizeof(*sums.commands.rows), by_calls);
+    if (sums.commands.count > 0)
+        qsort(sums.commands.rows, sums.commands.count, sizeof(*sums.commands.rows), by_node_time);
     return sums;
 }
 
@@ -426,7 +488,7 @@ static void nodes_print(const struct top *top, unsigned width, struct kw_str *ou
         kw_cli_table_number(&table, source->shard);
         kw_cli_table_text(&table, source->address);
         if (!source->reachable) {
-            kw_cli_table_text(&table, "unreachable");
+            kw_cli_table_text(&table, source->busy ? "busy" : "unreachable");
             kw_cli_table_end_row(&table);
             continue;
         }
@@ -443,11 +505,13 @@ static void nodes_print(const struct top *top, unsigned width, struct kw_str *ou
 }
 
 static void commands_print(const struct top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
-    struct kw_cli_table table = {.titles = {"COMMAND", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S"}};
+    struct kw_cli_table table = {
+        .titles = {"COMMAND", ">OPS/S", ">EXECUTION/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S"}};
     for (size_t i = 0; i < sums->commands.count && i < COMMANDS_SHOWN; i++) {
         const struct top_row *row = &sums->commands.rows[i];
         kw_cli_table_text(&table, row->name);
         rate_cell(&table, top, row->calls);
+        time_cell(&table, top->seconds > 0 ? (double)row->node_us / top->seconds : 0);
         time_cell(&table, average_us(row));
         time_cell(&table, (double)row_percentile(row, 50));
         time_cell(&table, (double)row_percentile(row, 99));
@@ -455,6 +519,24 @@ static void commands_print(const struct top *top, const struct sums *sums, unsig
     }
     if (table.cells == 0) return;
     kw_str_append_text(out, "\n");
+    kw_cli_table_print(&table, width, out);
+}
+
+static void culprits_print(const json_t *culprits, unsigned width, struct kw_str *out) {
+    struct kw_cli_table table = {.titles = {">TOTAL", ">CALLS", ">LONGEST", "NODE", "USER", "KEYS", "COMMAND"}};
+    for (size_t i = 0; i < json_array_size(culprits) && i < CULPRITS_SHOWN; i++) {
+        const json_t *row = json_array_get(culprits, i);
+        const char *script = text_of(row, "script");
+        time_cell(&table, (double)number_of(row, "execution_us"));
+        kw_cli_table_number(&table, number_of(row, "calls"));
+        time_cell(&table, (double)number_of(row, "max_us"));
+        kw_cli_table_text(&table, text_of(row, "node"));
+        kw_cli_table_text(&table, text_of(row, "user"));
+        kw_cli_table_text(&table, text_of(row, "keys"));
+        kw_cli_table_format(&table, "%s%s%s", text_of(row, "command"), script[0] != '\0' ? " " : "", script);
+    }
+    if (table.cells == 0) return;
+    kw_str_append_text(out, "\nSlow commands of the last minute, by execution time on the node:\n");
     kw_cli_table_print(&table, width, out);
 }
 
@@ -473,6 +555,7 @@ static void print(const struct top *top, const struct sums *sums, unsigned width
     kw_str_append_text(out, "\n");
     proxies_print(top, width, out);
     nodes_print(top, width, out);
+    culprits_print(sums->culprits, width, out);
     commands_print(top, sums, width, out);
     if (kw_redis_map_int(kw_redis_at(sums->advice, 0), "commands", 0) == 0) return;
     kw_str_append_text(out, "\nCross-slot operations by key prefix:\n");
@@ -503,8 +586,8 @@ static json_t *source_json(const struct top *top, const struct top_source *sourc
     kw_cli_json_add(object, "{sI sI}", "clients", source->clients, "memory", source->memory);
     if (source->shard == 0)
         return kw_cli_json_add(object, "{sI sI}", "in_flight", source->in_flight, "waiting", source->waiting);
-    return kw_cli_json_add(object, "{si sb sI so}", "shard", source->shard, "primary", source->primary, "keys",
-                           source->keys, "cpu_s", rounded(source->cpu_s, 3));
+    return kw_cli_json_add(object, "{sb si sb sI so}", "busy", source->busy, "shard", source->shard, "primary",
+                           source->primary, "keys", source->keys, "cpu_s", rounded(source->cpu_s, 3));
 }
 
 static json_t *to_json(const struct top *top, const struct sums *sums) {
@@ -514,13 +597,14 @@ static json_t *to_json(const struct top *top, const struct sums *sums) {
         if (source->at != NULL) json_array_append_new(source->shard > 0 ? nodes : proxies, source_json(top, source));
     }
     for (size_t i = 0; i < sums->commands.count; i++) {
-        json_t *command = json_pack("{so}", "command", kw_json_text(sums->commands.rows[i].name));
+        json_t *command = json_pack("{so sI}", "command", kw_json_text(sums->commands.rows[i].name), "execution_us",
+                                    sums->commands.rows[i].node_us);
         json_array_append_new(commands, add_row(command, top, &sums->commands.rows[i], sums->proxy_count > 0));
     }
     json_t *object = json_pack("{so}", "seconds", rounded(top->seconds, 3));
     add_row(object, top, sums->proxy_count > 0 ? &sums->proxies : &sums->nodes, true);
-    return kw_cli_json_add(object, "{so so so so}", "proxies", proxies, "nodes", nodes, "commands", commands,
-                           "cross_slot", kw_cli_json_maps(sums->advice));
+    return kw_cli_json_add(object, "{sO so so so so}", "culprits", sums->culprits, "proxies", proxies, "nodes", nodes,
+                           "commands", commands, "cross_slot", kw_cli_json_maps(sums->advice));
 }
 
 /* ---- Command */
@@ -550,6 +634,7 @@ static void report(const struct top *top) {
         kw_cli_screen_draw(out.data);
     kw_str_deinit(&out);
     kw_free(sums.commands.rows);
+    json_decref(sums.culprits);
     freeReplyObject(sums.advice);
 }
 

@@ -45,7 +45,7 @@ class Status(CliTest):
             self.assertEqual(len(re.findall(r"^\d +(?:primary|replica) +%s " % re.escape(node.addr), result.stdout, re.M)), 1)
         for member in self.meta.nodes:
             role = "leader" if member is leader else "follower"
-            self.assertRegex(result.stdout, r"(?m)^ *%d +%s +%d +%s " % (member.id, member.addr, member.raft_port, role))
+            self.assertRegex(result.stdout, r"(?m)^ *%d +%s +%s " % (member.id, member.addr, role))
         self.assertRegex(result.stdout, r"(?m)^1 +primary .* 8192 +0-8191$")
         self.assertEqual([line for line in result.stdout.split("\n") if len(line) > 80 and "!" not in line], [])
 
