@@ -1,5 +1,5 @@
 // Fetches status.json every two seconds while the page is visible, and redraws the panels that have changed.
-import { readModel } from "./model.js";
+import { narrowToNode, readModel } from "./model.js";
 import * as panels from "./panels.js";
 import { clock, counted, duration, html } from "./view.js";
 
@@ -11,6 +11,7 @@ const SOURCE = new URL("status.json", location.origin + location.pathname); // f
 const find = (selector) => document.querySelector(selector);
 const spanButtons = [...document.querySelectorAll("#spans button")];
 const charts = find("#traffic > div");
+const chosenNode = () => new URLSearchParams(location.hash.slice(1)).get("node");
 let model = null;
 let chosenSpan = null;
 let pointer = null;
@@ -28,7 +29,7 @@ function draw(id) {
   const shown = find(`#${id} > div`);
   const selection = getSelection();
   if (!model || (!selection.isCollapsed && shown.contains(selection.anchorNode))) return;
-  const fresh = html("div", {}, panels[id](model, chartView()));
+  const fresh = html("div", {}, panels[id](narrowToNode(model, chosenNode()), chartView()));
   if (!fresh.isEqualNode(shown)) shown.replaceChildren(...fresh.childNodes);
 }
 
@@ -44,6 +45,7 @@ function drawAll() {
   const tone = model.problems[0]?.[0] ?? "good";
   find("#who").textContent = `${who} · version ${model.version} · up ${duration(model.now - model.started)}`;
   showVerdict(tone, { good: "Healthy", warn: counted(model.problems.length, "warning"), bad: model.unavailable ? "Down" : "Degraded" }[tone]);
+  find("main").classList.toggle("of-node", Boolean(chosenNode()));
   Object.keys(panels).forEach(draw);
 }
 
@@ -52,7 +54,7 @@ async function refresh() {
   const status = response?.ok && await response.json().catch(() => null);
   find("main").classList.toggle("stale", !status);
   if (status) {
-    model = readModel(status);
+    model = readModel(status, model);
     drawAll();
   } else {
     showVerdict("bad", (response?.ok === false ? response.statusText : "Unreachable") + (model ? ` since ${clock(model.now)}` : ""));
@@ -81,4 +83,8 @@ for (const button of spanButtons) {
 charts.addEventListener("pointermove", (event) => point(event.clientX - charts.getBoundingClientRect().left));
 charts.addEventListener("pointerleave", () => point(null));
 addEventListener("resize", () => draw("traffic"));
+addEventListener("hashchange", () => {
+  scrollTo(0, 0);
+  if (model) drawAll();
+});
 poll();

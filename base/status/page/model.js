@@ -12,9 +12,14 @@ const highest = (list, field) => list.sort((a, b) => b[field] - a[field]).slice(
 export const byAddress = (a, b) => a.address.localeCompare(b.address, "en", { numeric: true });
 
 // A color follows the shard ID, so it is stable too.
-function readCluster(cluster, serviceShards) {
+function readCluster(cluster, serviceShards, previousNodes) {
   const down = new Set(serviceShards.filter((shard) => shard.down).map((shard) => shard.primary));
   const nodes = cluster.nodes.map((node) => ({ ...node, up: !node.failed && node.reachable !== 0 && !down.has(node.id) }));
+  // A node does not report its figures while it runs a script.
+  for (const node of nodes.filter(({ up, memory }) => up && memory < 0)) {
+    const previous = previousNodes.find(({ id }) => id === node.id) ?? node;
+    for (const field of ["memory", "maxmemory", "key_count", "evicted_keys", "server", "version"]) node[field] = previous[field];
+  }
   const shards = cluster.shards
     .sort((a, b) => a.shard - b.shard)
     .map(({ shard, primary, slots }) => (
@@ -52,6 +57,20 @@ function readHot(lists, shards) {
   return highest([...merged.values()], "share");
 }
 
+// The proxies read the same logs, but only some of them know who sent a command.
+function readCulprits(reports) {
+  const rows = reports.flatMap((report) => report.culprits).sort((a, b) => a.user.length - b.user.length);
+  return highest([...new Map(rows.map((row) => [row.id, row])).values()], "execution_us");
+}
+
+function readMemoryScan(text) {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
+}
+
 // Parses `detail`: name=value fields, from>to:ranges transfers, then remarks. See cluster/migration/operation_record.c.
 function readOperation({ kind, step, detail }, nodes) {
   const node = (id) => nodes.find((one) => one.id === id);
@@ -67,7 +86,8 @@ function readOperation({ kind, step, detail }, nodes) {
 }
 
 // Returns a list of [severity, message], most severe first.
-function findProblems({ unready, service, nodes, served, advice }) {
+function findProblems({ unready, service, nodes, served, advice, reports }) {
+  const culprit = !service?.status.culprit && highest([...reports], "warning_priority")[0]?.warning;
   const advised = advice.find((row) => row.state === "advised" && row.per_second > 0);
   const named = (list) => list.slice(0, 5).map((node) => node.address).join(", ") + (list.length > 5 ? " …" : "");
   const down = nodes.filter((node) => node.failed || node.reachable === 0);
@@ -82,6 +102,7 @@ function findProblems({ unready, service, nodes, served, advice }) {
     service === null && ["warn", "The metadata service is unreachable. Locks and automatic failover may be unavailable."],
     service?.status.leader === 0 && !unready && ["warn", "The metadata service has no leader. Locks and automatic failover are unavailable."],
     service?.status.members.some((member) => isAbsent(member, service.status)) && ["warn", "A metadata node is unreachable."],
+    culprit && ["warn", culprit],
     advised && ["warn", `Operations on \`${advised.keys}\` are slow because they span slots. Run \`${advised.fix}\`.`],
     ...(service?.status.warnings ?? []).map((text) => ["warn", text]),
   ].filter(Boolean);
@@ -90,9 +111,27 @@ function findProblems({ unready, service, nodes, served, advice }) {
 // Only the leader is connected to every member.
 export const isAbsent = (member, status) => status.role === "leader" && !member.format_level;
 
-export function readModel(status) {
+// Keeps what concerns the node at `address` and its shard. Returns the model itself if `address` is null.
+export function narrowToNode(model, address) {
+  if (!address) return model;
+  const node = model.nodes.find((one) => one.address === address);
+  const ofShard = (rows) => rows?.filter(({ shard }) => node?.shard && (shard?.number ?? shard) === node.shard.number);
+  const { service, memoryScan: scan } = model;
+  return {
+    ...model,
+    node,
+    nodes: node && !node.shard ? [node] : ofShard(model.nodes),
+    hotKeys: ofShard(model.hotKeys),
+    hotSlots: ofShard(model.hotSlots),
+    culprits: model.culprits.filter((row) => row.node === address),
+    service: service && { ...service, shards: ofShard(service.shards), events: ofShard(service.events) },
+    memoryScan: scan && { ...scan, largest_keys: ofShard(scan.largest_keys), slots: ofShard(scan.slots) },
+  };
+}
+
+export function readModel(status, previous) {
   const reports = status.reports.filter((report) => report?.history);
-  const cluster = readCluster(status.cluster, status.service?.shards ?? []);
+  const cluster = readCluster(status.cluster, status.service?.shards ?? [], previous?.nodes ?? []);
   const model = {
     ...status,
     ...cluster,
@@ -102,6 +141,8 @@ export function readModel(status) {
     advice: reports.find((report) => report.advice?.length)?.advice ?? [], // each proxy has the leader's list
     hotKeys: readHot(reports.map((report) => report.hot_keys), cluster.shards),
     hotSlots: readHot(reports.map((report) => report.hot_slots), cluster.shards),
+    culprits: readCulprits(reports),
+    memoryScan: readMemoryScan(status.service?.memory),
     slow: highest(reports.flatMap((report) => report.slow), "timestamp"),
     operations: (status.service?.operations ?? []).map((operation) => readOperation(operation, cluster.nodes)),
   };

@@ -8,6 +8,8 @@ import {
 const PROXY_TIMEOUT_MS = 12000; // proxies register every five seconds
 
 const shardMark = (shard) => (shard ? [swatch(shard.color), shard.number] : "–");
+const shardNumber = ({ shard }) => shard > 0 && shardMark({ number: shard, color: hue(shard - 1) });
+const nodeLink = (address) => html("a", { href: `#${new URLSearchParams({ node: address })}` }, address);
 const noService = (model) =>
   empty(model.service === null ? "The metadata service is unreachable." : "This proxy does not use the metadata service.");
 
@@ -22,11 +24,9 @@ export function figures(model) {
     ["Commands/s", amount(now.commands)],
     ["p99 latency", micros(now.p99)],
     ["Errors/s", amount(now.errors), now.errors > now.commands / 100],
-    ["Clients", integer(sum(model.reports, (report) => report.clients))],
+    ["Clients", integer(model.reports.length ? sum(model.reports, (report) => report.clients) : NaN)],
     ["Nodes up", `${up} of ${model.nodes.length}`, up < model.nodes.length],
-    model.atProxy
-      ? ["Shard memory", bytes(sum(model.shards, ({ primary }) => Math.max(primary.memory, 0)))]
-      : ["Proxies", integer(model.service.proxies.length)],
+    ["Memory", bytes(sum(model.shards, ({ primary }) => Math.max(primary.memory, 0)))],
   ].map(([label, value, alarming]) =>
     html("p", { class: "card" }, html("small", {}, label), html("strong", { class: alarming ? "bad" : "" }, value)));
 }
@@ -52,26 +52,80 @@ export function failover(model) {
   if (!model.service) return noService(model);
   if (!model.service.shards?.length) return empty("No cluster is attached.");
   return table(model.service.shards,
-    ["Shard", "", ({ shard }) => shardMark({ number: shard, color: hue(shard - 1) })],
-    ["In-sync replicas", "wrap", (shard) => shard.in_sync.join(", ") || "none"],
+    ["Shard", "", shardNumber],
+    ["In-sync replicas", "list", ({ in_sync: list }) => (list.length ? list.map((address) => html("span", {}, nodeLink(address))) : "none")],
     ["If the primary crashes", "fill wrap", (shard) => state(shard.in_sync.length && !shard.blocked ? "good" : "warn", shard.on_crash)]);
 }
 
 function nodeState(node) {
+  if (node.busy) return state("warn", "busy");
   if (!node.up) return state("bad", node.failed ? "failed" : node.reachable === 0 ? "unreachable" : "not serving");
   if (node.reachable < 0) return state("muted", "unknown");
+  if (node.sync === "out-of-sync") return state("warn", "out of sync");
   return node.linked === 0 ? state("warn", "not replicating") : state("good", "up");
 }
+
+const fullness = ({ memory, maxmemory }) => (maxmemory > 0 ? percent(memory / maxmemory) : "–");
+
+export function node({ node: shown }) {
+  const back = html("a", { href: "#", class: "muted" }, "Back to the cluster");
+  if (!shown) return html("h2", {}, "This node is not in the cluster.", back);
+  const facts = [
+    ["State", nodeState(shown)],
+    ["Role", shown.role],
+    ["Shard", shardMark(shown.shard)],
+    shown.role === "replica" ? ["Lag", bytes(shown.lag)] : ["Slots", integer(shown.slots)],
+    ["Memory", bytes(shown.memory)],
+    ["Memory limit", shown.maxmemory ? bytes(shown.maxmemory) : "none"],
+    ["Keys", integer(shown.key_count)],
+    ["Evicted keys", integer(shown.evicted_keys)],
+    ["Server", shown.server ? `${shown.server} ${shown.version}` : "–"],
+    ["ID", literal(shown.id)],
+  ];
+  return [
+    html("h2", {}, `Node ${shown.address}`, back),
+    html("dl", {}, facts.map(([name, value]) => html("div", {}, html("dt", { class: "muted" }, name), html("dd", {}, value)))),
+  ];
+}
+
+export function culprits(model) {
+  if (!model.culprits.length) return empty("None detected.");
+  return table(model.culprits,
+    ["Command", "fill wrap", (row) => literal(`${row.command} ${row.script}`)],
+    ["Keys", "clip", (row) => literal(row.keys || "–")],
+    ["User", "clip", (row) => literal(row.user || "–")],
+    ["Node", "wide", (row) => nodeLink(row.node)],
+    ["Calls", "number wide", (row) => integer(row.calls)],
+    ["Longest", "number wide", (row) => micros(row.max_us)],
+    ["Total", "number", (row) => micros(row.execution_us)]);
+}
+
+function memory({ memoryScan: scan, now }, list, ...columns) {
+  const command = literal("keyway-cli memory");
+  if (!scan?.[list]) return empty(html("span", {}, "Run ", command, " to measure the keys."));
+  return [
+    scan[list].length ? table(scan[list], ...columns,
+      ["Memory", "number", (row) => bytes(row.bytes)],
+      ["Share", "number", (row) => percent(row.bytes / scan.bytes)]) : note("None among the cluster's largest."),
+    note(`Measured ${duration(now - scan.time)} ago by `, command),
+  ];
+}
+
+export const largeKeys = (model) => memory(model, "largest_keys", ["Key", "fill", (row) => literal(row.name)], ["Shard", "", shardNumber]);
+export const largePrefixes = (model) =>
+  memory(model, "prefixes", ["Prefix", "fill", (row) => literal(row.name)], ["Keys", "number", (row) => amount(row.keys)]);
+export const largeSlots = (model) => memory(model, "slots", ["Slot", "fill", (row) => row.slot], ["Shard", "", shardNumber]);
 
 export function nodes(model) {
   if (!model.nodes.length) return empty("No cluster topology is available.");
   return table(model.nodes,
-    ["Shard", "", (node) => node.role === "primary" && shardMark(node.shard)],
-    ["Node", "", (node) => html("span", { class: node.role, title: node.id }, node.address)],
+    ["#", "", (node) => node.role === "primary" && shardMark(node.shard)],
+    ["Node", "", (node) => html("span", { class: node.role, title: node.id }, nodeLink(node.address))],
     ["Role", "wide", (node) => node.role],
     ["State", "", nodeState],
-    model.atProxy && ["Memory", "number wide", (node) => bytes(node.memory)],
-    ["Lag", "number", (node) => node.role === "replica" && bytes(node.lag)]);
+    ["Memory", "number", (node) => bytes(node.memory)],
+    ["Full", "number wide", fullness],
+    ["Lag", "number wide", (node) => node.role === "replica" && bytes(node.lag)]);
 }
 
 // Returns [title, fraction complete, caption].
@@ -105,13 +159,13 @@ export function operations(model) {
 export function events(model) {
   if (!model.service) return noService(model);
   const rows = [...model.service.events ?? []].reverse();
-  if (!rows.length) return empty("No events are recorded.");
+  if (!rows.length) return empty("No recent events.");
   const time = ({ time_ms: ms }) => html("time", { title: new Date(ms).toISOString() }, clock(ms / 1000));
   return [
     table(rows,
       ["Time", "wide", time],
       ["Age", "number", (event) => duration(model.now - event.time_ms / 1000)],
-      ["Shard", "wide", ({ shard }) => shard > 0 && shardMark({ number: shard, color: hue(shard - 1) })],
+      ["Shard", "wide", shardNumber],
       ["Event", "fill wrap", ({ severity, message }) => (severity === "warning" ? state("warn", message) : message)]),
     rows.at(-1).id > 1 && note("Run ", literal("keyway-cli events"), " to see older events."),
   ];
@@ -147,9 +201,11 @@ const slowCommand = ({ script, arguments: [name, ...rest] }) => [name, ...(scrip
 export function slow(model) {
   if (!model.slow.length) return empty("The slow log is empty.");
   return table(model.slow,
-    ["Command", "fill", (entry) => literal(slowCommand(entry))],
+    ["Command", "fill", (entry) => [literal(slowCommand(entry)),
+      entry["blocked-by"] && html("p", { class: "muted wrap" }, `Waited for ${entry["blocked-by"]}`)]],
     ["Client", "clip wide", ({ client: [address, name] }) => (name ? literal(name) : address)],
     ["Duration", "number", (entry) => micros(entry.microseconds)],
+    ["Execution", "number wide", (entry) => micros(entry["execution-microseconds"] || NaN)],
     ["Node", "number wide", (entry) => micros(entry["node-microseconds"])],
     ["Locks", "number wide", (entry) => micros(entry["lock-microseconds"])],
     ["Hops", "number wide", (entry) => micros(entry["hop-microseconds"])],

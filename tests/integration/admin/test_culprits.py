@@ -1,0 +1,252 @@
+"""The tools and the status page name the cause of a problem within a minute, and the page stays readable.
+
+Set SCREENSHOT_DIR to a directory to save a picture of each layout.
+"""
+
+import contextlib
+import json
+import os
+import re
+import subprocess
+import threading
+
+import harness
+import meta_harness
+import pytest
+from harness import free_port, wait_until
+from meta_harness import SECRET
+from web import Browser, get
+
+LOGIN = "default:" + SECRET
+VALUE = "card-4111"
+REPORT = "-- name: report\n" + harness.LUA_BUSY + "for _, key in ipairs(KEYS) do redis.call('INCR', key) end busy(0.5)"
+VICTIM = "-- name: victim\nreturn redis.call('GET', KEYS[1])"
+
+# Returns the elements that overflow, and the cells that are too narrow for their text.
+LAYOUT_FAULTS = """[
+  ...[document.documentElement, ...document.querySelectorAll('section > div, .card')].filter((e) => e.scrollWidth > e.clientWidth + 1),
+  ...[...document.querySelectorAll('td')].filter((e) => e.clientWidth && e.clientWidth < 70 && e.innerText.length > 12),
+].map((e) => `${e.closest('section')?.id} ${e.tagName}: ${e.innerText.slice(0, 40)}`)"""
+
+
+def rows(reply):
+    text = lambda value: value.decode() if isinstance(value, bytes) else value
+    return [{text(name): text(value) for name, value in zip(row[::2], row[1::2])} for row in reply]
+
+
+class Deployment(harness.ProxyTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster, cls.meta = harness.Cluster(2, 1, node_timeout=15000), meta_harness.MetaCluster(3, start=False)
+        cls.addClassCleanup(cls.meta.close)
+        for node in cls.meta.nodes:
+            node.directives |= {"metrics-port": free_port(), "election-timeout": 1000}
+        cls.meta.start()
+        cls.meta.attach(cls.cluster)
+        cls.port = free_port()
+        cls.settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "requirepass": SECRET}
+        cls.proxy = harness.Proxy(cls.cluster, {**cls.settings, "metrics-port": cls.port})
+
+    def cli(self, *args):
+        env = dict(os.environ, KEYWAY_META_SECRET=SECRET, KEYWAY_REQUIREPASS=SECRET)
+        target = [] if "--proxy" in args else ["--meta", ",".join(self.meta.addresses())]
+        done = subprocess.run([harness.bin_path("keyway-cli"), *args, *target], capture_output=True, text=True, timeout=60, env=env)
+        print(done.stdout, done.stderr)  # shown if the test fails
+        return done.stdout
+
+    def wait_cli(self, text, *args):
+        return wait_until(lambda: text in (out := self.cli(*args)) and out, 60, "%s to report %r" % (args[0], text))
+
+    def key(self, prefix, shard=0):
+        return prefix + ":1" + self.cluster.key(shard)
+
+    def billing(self, proxy=None):
+        c = self.enterContext((proxy or self.proxy).client())
+        c.ok("ACL", "SETUSER", "billing", "on", ">password", "~*", "&*", "+@all", "-@admin")
+        c.ok("AUTH", "billing", "password")
+        return c
+
+    @contextlib.contextmanager
+    def repeating(self, pause_s, call):
+        stop = threading.Event()
+
+        def work():
+            while not stop.wait(pause_s):
+                call()
+
+        worker = harness.Worker(work)
+        try:
+            yield
+        finally:
+            stop.set()
+            worker.finish()
+
+    @contextlib.contextmanager
+    def slow_script(self, proxy=None):
+        """Runs a script of 0.5 s once per second. Its victims have a higher total latency."""
+        c, order, cart = self.billing(proxy), self.key("order"), self.key("cart")
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self.repeating(0.5, lambda: c.ok("EVAL", REPORT, 1, order, VALUE)))
+            for victim in [self.client() for _ in range(4)]:
+                stack.enter_context(self.repeating(0.05, lambda victim=victim: victim("EVAL", VICTIM, 1, cart)))
+            yield
+
+    def fill(self):
+        """Hides a stream of 12 MB, whose first entries are tiny, among 20,000 small keys."""
+        c = self.client()
+        self.addCleanup(c.ok, "FLUSHALL")
+        c.pipeline([("SET", "user:%d:name" % i, VALUE) for i in range(20000)])
+        c.pipeline([("XADD", "audit:log", "*", "f", value) for value in [1] * 7000 + ["x" * 100000] * 120 + [1]])
+
+
+class Tools(Deployment):
+    @pytest.mark.core
+    def test_slow_script_is_named_and_its_victims_are_not(self):
+        c, node = self.client(), self.cluster.primary_of(0)
+        c.ok("CONFIG", "RESETSTAT")
+        named = "'report' on order:* by user billing"
+        with self.slow_script():
+            status, doctor = self.wait_cli(named, "status"), self.wait_cli(named, "doctor")
+            self.assertNotRegex(status, r": healthy\n")
+            for _ in range(3):
+                top = self.cli("top", "--once", "--interval", "900ms")
+                self.assertRegex(top, r"KEYS +COMMAND\n.* %s +billing +order:\* +eval\w* report" % node.addr)
+                self.assertNotRegex(status + doctor + top, "unreachable|" + VALUE)
+        scripts = rows(c.ok("KEYWAY", "SCRIPTS"))
+        self.assertEqual([(row["name"], row["slow"] > 0) for row in scripts], [("report", True), ("victim", False)])
+
+        def waits():
+            return [row for row in rows(c.ok("KEYWAY", "SLOWLOG", "GET", -1)) if row["script"] == "victim" and named in row["blocked-by"]]
+
+        blocked = {row["id"] for row in wait_until(waits)}
+        entries = c.ok("SLOWLOG", "GET", -1)
+        self.assertFalse(blocked & {entry[0] for entry in entries})
+        self.assertIn(VALUE.encode(), [entry[3][-1] for entry in entries])
+        self.assertNotIn(scripts[1]["sha1"], self.proxy.log())
+        c.ok("CONFIG", "RESETSTAT")
+        wait_until(lambda: named not in self.cli("status"), 60, "the warning to end")
+
+    def test_slow_script_of_a_proxy_without_the_service(self):
+        proxy = self.start_proxy({"requirepass": SECRET})
+        with self.slow_script(proxy):
+            for command in ("status", "doctor"):
+                self.wait_cli("'report' on order:* by user billing", command, "--proxy", "127.0.0.1:%d" % proxy.port)
+
+    def test_every_kind_of_request_is_attributed(self):
+        c, admin = self.billing(), self.client()
+        self.addCleanup(admin.ok, "FLUSHALL")
+        sha = c.ok("SCRIPT", "LOAD", REPORT.replace("0.5", "0.05"))
+        for key in ("list:1", "queued:1"):
+            c.ok("RPUSH", key, *range(100000))
+        for prefix, script, commands in (
+            ("list:*", "", [("SORT", "list:1", "ALPHA", "LIMIT", 0, 1)]),
+            ("queued:*", "", [("MULTI",), ("SORT", "queued:1", "ALPHA", "LIMIT", 0, 1), ("EXEC",)]),
+            ("digest:*", "report", [("EVALSHA", sha, 1, "digest:1")]),
+            ("across:*", "report", [("EVALSHA", sha, 2, self.key("across", 0), self.key("across", 1))]),
+            ("third:*", "report", [("SELECT", 3), ("EVALSHA", sha, 1, "third:1"), ("SELECT", 0)]),
+        ):
+            with self.subTest(prefix), self.repeating(0.2, lambda: self.assertNoErrors(c.pipeline(commands))):
+                ranking = lambda: [(row["keys"], row["script"], row["user"]) for row in rows(admin.ok("KEYWAY", "CULPRITS", -1))]
+                wait_until(lambda: (prefix, script, "billing") in ranking(), 15, prefix)
+
+    def test_large_key_is_found_while_a_node_is_busy(self):
+        self.fill()
+        slot = harness.slot_of("audit:log")
+        with self.slow_script():
+            memory = json.loads(self.cli("memory", "--json"))
+        self.assertEqual((memory["largest_keys"][0]["name"], memory["slots"][0]["slot"]), ("audit:log", slot))
+        self.assertAlmostEqual(memory["largest_keys"][0]["bytes"], 13e6, delta=2e6)
+        self.assertEqual([(row["name"], row["keys"]) for row in memory["prefixes"][:2]], [("audit:*", 1), ("user:*", 20000)])
+        self.assertRegex(self.cli("memory"), r"LARGEST KEYS\n.*\n.* audit:log")
+        self.assertRegex(self.cli("slots"), r"MOST MEMORY\n.*\n.* %d .* audit:log" % slot)
+        self.assertRegex(self.cli("doctor"), r"audit:log .*very large key")
+        self.assertRegex(self.cli("status"), r"%s .* \d\d\.\d MB" % self.cluster.owner(slot).addr)
+
+    def test_lagging_replica_is_named(self):
+        (replica,) = self.cluster.replicas_of(self.cluster.primary_of(0))
+        c, key = self.client(), self.key("lag")
+        self.addCleanup(wait_until, lambda: "out-of-sync" not in self.cli("status"), 60)
+        replica("CLIENT", "PAUSE", 120000, "WRITE")
+        self.addCleanup(replica, "CLIENT", "UNPAUSE")
+        with self.repeating(0.05, lambda: c("SET", key, VALUE)):
+            self.wait_cli(replica.addr + " has not caught up", "status")
+            self.assertRegex(self.cli("doctor"), replica.addr + r" .*high replication lag")
+
+    def test_locate_follows_databases_and_families(self):
+        c = self.client()
+        c.ok("KEYWAY", "FAMILY", "SET", "jobs", "jobs:{*}:*")
+        self.addCleanup(c.ok, "KEYWAY", "FAMILY", "DEL", "jobs")
+        for database, key in ((3, "plain"), (0, "plain"), (0, "jobs:mail:1")):
+            c.pipeline([("SELECT", database), ("SET", key, database)])
+            found = json.loads(self.cli("locate", key, "--db", str(database), "--json"))
+            node = self.cluster.owner(found["slot"])
+            self.assertEqual((found["primary"], found["type"], node("GET", found["stored"])), (node.addr, "string", b"%d" % database))
+        self.assertIn("does not exist", self.cli("locate", "missing"))
+
+    def test_status_shows_raft_details_only_on_request(self):
+        brief, verbose = self.cli("status"), self.cli("status", "--verbose")
+        for word in ("term ", "TERM", "APPLIED", "format level", "OFFSET"):
+            self.assertEqual((word in brief, word in verbose), (False, True), word)
+
+    def test_suggested_maxmemory_exceeds_the_memory_in_use(self):
+        node = self.cluster.primary_of(1)
+        self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "maxmemory"))
+        node("CONFIG", "SET", "maxmemory", "1mb")
+        suggested = re.search(r"-p %d .*maxmemory (\d+)mb" % node.port, self.cli("doctor"))
+        self.assertGreater(int(suggested[1]) << 20, int(node.info("memory")["used_memory"]))
+
+
+class Page(Deployment):
+    def check_layout(self, page, name):
+        for width in (1400, 800, 360):
+            page.call("Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=False)
+            page.run("dispatchEvent(new Event('resize'))")
+            if directory := os.environ.get("SCREENSHOT_DIR"):
+                page.screenshot("%s/%s-%d.png" % (directory, name, width))
+            with self.subTest(name, width=width):
+                self.assertEqual(page.run(LAYOUT_FAULTS), [])
+        self.assertEqual(page.page_errors(), [])
+
+    def test_layout_when_healthy_and_degraded(self):
+        page, node = Browser(), self.cluster.primary_of(0)
+        self.addCleanup(page.close)
+        self.fill()
+        self.cli("memory")
+        page.open("http://%s@127.0.0.1:%d/" % (LOGIN, self.port))
+        page.wait_text("#largeKeys", "audit:log")
+        page.wait_text("#largePrefixes", "user:*")
+        page.wait_text("#largeSlots", str(harness.slot_of("audit:log")))
+        page.wait_text("#verdict", "Healthy")
+        self.check_layout(page, "healthy")
+
+        self.cluster.replicas_of(self.cluster.primary_of(1))[0].kill()
+        page.open("http://%s@127.0.0.1:%d/" % (LOGIN, self.meta.followers()[0].directives["metrics-port"]))
+        with self.slow_script():
+            page.wait_text("#problems", "'report' on order:*", "Unreachable or failed")
+            page.wait_text("#culprits", "report", "order:*", "billing", node.addr)
+            page.wait_text("#slow", "Waited for")
+        self.check_layout(page, "degraded")
+        page.run("document.querySelector('#culprits a').click()")
+        page.wait_text("#node", node.addr, node.id, "primary")
+        self.assertNotIn(self.cluster.primary_of(1).addr, page.text("#nodes"))
+        self.check_layout(page, "node")
+
+
+class HostFailure(Deployment):
+    def test_follower_shows_traffic_while_hosts_fail(self):
+        clients = [self.client()]
+
+        def wait_fresh_report(node):
+            clients.append(self.client())
+            reports = lambda: json.loads(get(node.directives["metrics-port"], "/status.json", LOGIN).text)["reports"]
+            wait_until(lambda: [report["clients"] for report in reports()] == [len(clients)], 20, "a new report")
+
+        wait_fresh_report(self.meta.followers()[0])
+        running = list(self.meta.nodes)
+        while len(running) > 1:
+            leader = wait_until(lambda: next((node for node in running if rows([node("KEYWAY", "STATUS")])[0]["role"] == "leader"), None), 30)
+            leader.stop()
+            self.addCleanup(leader.cont)
+            running.remove(leader)
+            for node in running:
+                wait_fresh_report(node)
