@@ -1,6 +1,6 @@
 /*
  * `keyway-cli doctor`: diagnoses a cluster. It reads INFO from every node, runs the checks in this directory and prints
- * the findings. It changes nothing and takes a few seconds at most. An unreachable node is a finding, not an error.
+ * the findings. It changes nothing, and its scans have time limits. An unreachable node is a finding, not an error.
  */
 #include "cli/doctor/doctor.h"
 

@@ -5,7 +5,7 @@
 
 #include "cli/connect/node_pool.h"
 
-enum { KW_CLI_MEMORY_QUICK_MS = 5000 }; /* the time limit for commands that have more to show */
+enum { KW_CLI_MEMORY_QUICK_MS = 10000 }; /* the time limit for commands that have more to show */
 
 enum kw_cli_memory_group { KW_CLI_MEMORY_KEYS, KW_CLI_MEMORY_PREFIXES, KW_CLI_MEMORY_SLOTS, KW_CLI_MEMORY_GROUPS };
 

@@ -158,8 +158,8 @@ class Tools(Deployment):
         self.assertAlmostEqual(memory["largest_keys"][0]["bytes"], 13e6, delta=2e6)
         self.assertEqual([(row["name"], row["keys"]) for row in memory["prefixes"][:2]], [("audit:*", 1), ("user:*", 20000)])
         self.assertRegex(self.cli("memory"), r"LARGEST KEYS\n.*\n.* audit:log")
-        self.assertRegex(self.cli("slots"), r"MOST MEMORY\n.*\n.* %d .* audit:log" % slot)
-        self.assertRegex(self.cli("doctor"), r"audit:log .*very large key")
+        self.assertRegex(self.wait_cli("audit:log", "slots"), r"MOST MEMORY\n.*\n.* %d .* audit:log" % slot)
+        self.assertRegex(self.wait_cli("audit:log", "doctor"), r"audit:log .*very large key")
         self.assertRegex(self.cli("status"), r"%s .* \d\d\.\d MB" % self.cluster.owner(slot).addr)
 
     def test_lagging_replica_is_named(self):

@@ -78,7 +78,7 @@ class Help(harness.unittest.TestCase):
                 with self.subTest(usage=usage, args=args), connect() as c:
                     reply = c("KEYWAY", *(self.placeholders.get(w, w) for w in args))
                     if isinstance(reply, ReplyError):
-                        self.assertNotRegex(reply.text, SYNTAX_ERRORS)
+                        self.assertNotRegex(reply.text, SYNTAX_ERRORS, args)
 
     def test_proxy_help(self):
         self.check_help(self.proxy.client)
