@@ -95,6 +95,7 @@ static const struct query {
     {META, "operations.json", "KEYWAY OPS", kw_cli_json_maps},
     {META, "events.json", "KEYWAY HISTORY COUNT 5000", kw_cli_json_maps},
     {PROXY, "slowlog.json", "KEYWAY SLOWLOG GET 1000", redact_proxy_slowlog},
+    {PROXY, "culprits.json", "KEYWAY CULPRITS -1", kw_cli_json_maps},
     {PROXY, "families.json", "KEYWAY FAMILY LIST", kw_cli_json_maps},
     {NODE, "slowlog.json", "SLOWLOG GET 1000", redact_node_slowlog},
     {NODE, "cluster-nodes.txt", "CLUSTER NODES", NULL},
