@@ -21,6 +21,7 @@ set(KEYWAY_META AUTO CACHE STRING "Build keyway-meta: ON, OFF, or AUTO (if libra
 set_property(CACHE KEYWAY_META PROPERTY STRINGS AUTO ON OFF)
 set(KEYWAY_SANITIZE "" CACHE STRING "Sanitizers: '', 'address,undefined' or 'thread'")
 
+include(cmake/version.cmake)
 include(cmake/compile.cmake)
 include(cmake/dependencies.cmake)
 

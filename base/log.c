@@ -25,6 +25,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/json.h"
+#include "base/version.h"
 #include "base/warning.h"
 
 enum { TIME_SIZE = 48, SUBJECT_SIZE = 128 };
@@ -88,7 +89,7 @@ static int as_json(char *out, const struct line *line) {
 
 static int as_journal(char *out, const struct line *line) {
     return snprintf(out, LINE_SIZE, "MESSAGE=%s\nPRIORITY=%d\nSYSLOG_IDENTIFIER=%.64s\nKEYWAY_VERSION=%s%s%s\n",
-                    line->text, levels[line->level].priority, program_invocation_short_name, KW_VERSION,
+                    line->text, levels[line->level].priority, program_invocation_short_name, kw_version,
                     line->subject ? "\nKEYWAY_SUBJECT=" : "", line->subject ? line->subject : "");
 }
 

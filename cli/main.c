@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/version.h"
 #include "cli/command/command.h"
 #include "cli/command/help.h"
 #include "cli/connect/options.h"
@@ -186,7 +187,7 @@ int main(int argc, char **argv) {
     if (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0) return help(NULL);
     if (strcmp(argv[1], "help") == 0) return help(argc > 2 ? argv[2] : NULL);
     if (strcmp(argv[1], "--version") == 0 || strcmp(argv[1], "version") == 0) {
-        (void)printf("keyway-cli %s\n", KW_VERSION);
+        (void)printf("keyway-cli %s\n", kw_version);
         return KW_EXIT_OK;
     }
     const struct kw_cli_command *command = command_find(argv[1]);

@@ -82,12 +82,16 @@ function(kw_library name)
   target_link_libraries(${name} PUBLIC kw_flags ${ARG_DEPENDS})
 endfunction()
 
+add_library(kw_version OBJECT base/version.c)
+target_compile_definitions(kw_version PRIVATE KW_BUILD_VERSION="${KEYWAY_VERSION}")
+target_link_libraries(kw_version PRIVATE kw_flags)
+
 # kw_program(NAME LIBRARY)
 # Defines a program from main.c in the current directory and LIBRARY.
 function(kw_program name library)
   add_executable(${name} main.c)
   target_compile_options(${name} PRIVATE ${lto_compile_flags})
-  target_link_libraries(${name} PRIVATE ${library})
+  target_link_libraries(${name} PRIVATE kw_version ${library})
 endfunction()
 
 # kw_embed(LIBRARY NAME HEADER FILE...)

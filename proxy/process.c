@@ -22,6 +22,7 @@
 #include "base/status/site.h"
 #include "base/systemd.h"
 #include "base/tls/certificates.h"
+#include "base/version.h"
 #include "base/warning.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/keyspace/numbered_databases.h"
@@ -659,7 +660,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     uv_timer_start(&process->startup_timer, on_startup_timeout, TOPOLOGY_TIMEOUT_MS, 0);
     kw_systemd_notify("READY=1\nSTATUS=Waiting for the cluster topology");
     const char *nodes = seeds(process);
-    kw_log(KW_LOG_NOTICE, "keyway-proxy %s is listening on %s with %u worker%s%s%s%s%s", KW_VERSION,
+    kw_log(KW_LOG_NOTICE, "keyway-proxy %s is listening on %s with %u worker%s%s%s%s%s", kw_version,
            process->server.address, process->server.worker_count, process->server.worker_count == 1 ? "" : "s",
            nodes ? "; cluster-nodes " : "", nodes ? nodes : "", settings->meta_nodes[0] ? "; meta-nodes " : "",
            settings->meta_nodes);

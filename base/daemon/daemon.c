@@ -16,12 +16,13 @@
 #include "base/log.h"
 #include "base/systemd.h"
 #include "base/tls/certificates.h"
+#include "base/version.h"
 
 enum { LOG_LINES_PER_S = 1000 };
 
 bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg) {
     if (strcmp(option, "--version") == 0 || strcmp(option, "-v") == 0) {
-        printf("%s %s\n", program, KW_VERSION);
+        printf("%s %s\n", program, kw_version);
     } else if (strcmp(option, "--help") == 0 || strcmp(option, "-h") == 0) {
         fputs(usage, stdout);
         kw_config_help(cfg, stdout);

@@ -15,6 +15,7 @@
 #include "base/file.h"
 #include "base/log.h"
 #include "base/tls/certificates.h"
+#include "base/version.h"
 
 enum { BUCKET_FIRST = 5, BUCKET_LAST = 23, US = 1000 * 1000 };
 
@@ -174,7 +175,7 @@ void kw_expose_process(struct kw_exposition *e, const char *program, uint64_t st
     };
     kw_expose_family(e, "keyway_build_info", KW_GAUGE, "Always 1. The labels identify the program and its version.");
     kw_expose_label(e, "program", program);
-    kw_expose_label(e, "version", KW_VERSION);
+    kw_expose_label(e, "version", kw_version);
     kw_expose_value(e, 1);
     kw_expose_family(e, "process_cpu_seconds_total", KW_COUNTER, "User and system CPU time.");
     kw_expose_seconds(e, (uint64_t)cpu.tv_sec * 1000000 + (uint64_t)cpu.tv_usec);

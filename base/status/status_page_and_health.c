@@ -17,6 +17,7 @@
 #include "base/net/listening.h"
 #include "base/status/page.h"
 #include "base/status/throttle.h"
+#include "base/version.h"
 #include "base/warning.h"
 
 #define UTF8(type)   type "; charset=utf-8"
@@ -94,7 +95,7 @@ static void serve_status(const struct call *call) {
     const struct kw_site *site = call->site;
     const char *why = site->source->unready(site->ctx);
     struct kw_str body = {0};
-    json_t *status = json_pack("{s:s, s:s, s:o, s:o, s:s}", "program", site->source->program, "version", KW_VERSION,
+    json_t *status = json_pack("{s:s, s:s, s:o, s:o, s:s}", "program", site->source->program, "version", kw_version,
                                "started", kw_json_uint(site->started_s), "now",
                                kw_json_uint(kw_clock_wall_us() / 1000000), "unready", why ? why : "");
     kw_json_append(&body, status);

@@ -18,6 +18,7 @@
 #include "base/digest.h"
 #include "base/file.h"
 #include "base/random.h"
+#include "base/version.h"
 #include "cli/backup/restore_keys.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
@@ -329,7 +330,7 @@ bool kw_archive_create(struct kw_archive *archive) {
     }
     kw_random_hex(id, sizeof(id));
     archive->manifest =
-        json_pack("{si ss ss s{} s[]}", "format", FORMAT, "keyway_version", KW_VERSION, "id", id, "metadata", "shards");
+        json_pack("{si ss ss s{} s[]}", "format", FORMAT, "keyway_version", kw_version, "id", id, "metadata", "shards");
     return open_directory(archive) && claim_directory(archive);
 }
 

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/version.h"
 #include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"
 #include "cli/connect/link.h"
@@ -30,8 +31,10 @@ static void check_proxies(struct kw_cli_doctor *doctor, const redisReply *proxie
     KW_REDIS_FOREACH (proxy, proxies) {
         const char *version = kw_redis_map_string(proxy, "version"), *user = kw_redis_map_string(proxy, "user");
         kw_str_append(&doctor->users, user, strlen(user) + 1);
-        if (strcmp(version, KW_VERSION) != 0)
-            kw_cli_doctor_add(doctor, KW_FAULT_PROXY_VERSION, kw_redis_map_string(proxy, "address"), version, NULL);
+        if (strcmp(version, kw_version) == 0) continue;
+        char detail[160];
+        (void)snprintf(detail, sizeof(detail), "%s instead of %s", version, kw_version);
+        kw_cli_doctor_add(doctor, KW_FAULT_PROXY_VERSION, kw_redis_map_string(proxy, "address"), detail, NULL);
     }
 }
 

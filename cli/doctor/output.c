@@ -156,8 +156,8 @@ static const struct fault_texts {
                                  "An older server may be unable to replicate from a newer primary. Upgrade the "
                                  "replicas first, run `keyway-cli failover`, then upgrade the former primaries."},
     [KW_FAULT_PROXY_VERSION] =
-        {"proxy-version", "is a proxy whose version differs from this keyway-cli (" KW_VERSION ")",
-         "are proxies whose versions differ from this keyway-cli (" KW_VERSION ")",
+        {"proxy-version", "is a proxy whose version differs from this keyway-cli",
+         "are proxies whose versions differ from this keyway-cli",
          "This is expected during an upgrade. Finish the upgrade so that all proxies behave the same way."},
     [KW_FAULT_FORK] = {"slow-fork", "was blocked by a slow fork", "were blocked by slow forks",
                        "Redis forks for every background save and full synchronization. To shorten the pause, use "

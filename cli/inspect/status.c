@@ -74,7 +74,7 @@ static void read_proxy(struct kw_cli_status *status, const struct kw_cli_target 
 
 static void proxy_view_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
     const char *info = status->proxy_info->str;
-    char version[32], link[16];
+    char version[64], link[16];
     struct kw_cli_info_shard shard;
     struct kw_cli_table table = {.titles = {"#", "PRIMARY", "STATE", ">REPLICAS", ">SLOTS"}};
     kw_str_printf(out, "\nproxy     %s, version %s\n", status->proxy_address,

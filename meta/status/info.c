@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "base/metrics/exposition.h"
 #include "base/tls/certificates.h"
+#include "base/version.h"
 #include "cluster/discovery/discovery.h"
 #include "meta/status/status.h"
 
@@ -28,7 +29,7 @@ static void print_server(struct kw_api *api, struct kw_str *out) {
                   "keyway_version:%s\r\nkeyway_role:meta\r\n",
                   os.sysname, os.release, os.machine, (int)getpid(), api->run_id,
                   api->options.settings->port ? api->options.settings->port : api->options.settings->tls.port,
-                  (ull)kw_clock_wall_us(), (ull)up_s, (ull)(up_s / 86400), executable, path ? path : "", KW_VERSION);
+                  (ull)kw_clock_wall_us(), (ull)up_s, (ull)(up_s / 86400), executable, path ? path : "", kw_version);
     kw_str_printf(out, "metrics_port:%lld\r\n", api->metrics_port);
 }
 

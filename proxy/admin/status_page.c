@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "base/resp/json.h"
 #include "base/status/site.h"
+#include "base/version.h"
 #include "cluster/acl/users.h"
 #include "cluster/nodes/node_usage.h"
 #include "proxy/admin/collect_stats.h"
@@ -91,7 +92,7 @@ static void put_traffic(struct kw_str *out, const struct kw_snapshot *snapshot) 
     kw_str_deinit(&warning);
     kw_str_resp_named_text(out, "id", server->info.run_id);
     kw_str_resp_named_text(out, "address", server->address);
-    kw_str_resp_named_text(out, "version", KW_VERSION);
+    kw_str_resp_named_text(out, "version", kw_version);
     kw_str_resp_named_int(out, "workers", server->worker_count);
     kw_str_resp_named_int(out, "clients", (long long)snapshot->stats.clients);
     kw_str_resp_text(out, "history");

@@ -17,6 +17,7 @@
 #include "base/clock.h"
 #include "base/resp/command_writer.h"
 #include "base/tls/certificates.h"
+#include "base/version.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/nodes/node_info.h"
@@ -284,7 +285,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         {"coalesced_reads", stats->coalesced},
         {"requests_orphaned", info->orphans},
     };
-    kw_str_printf(out, "%s# Keyway\r\nkeyway_version:%s\r\n", out->len ? "\r\n" : "", KW_VERSION);
+    kw_str_printf(out, "%s# Keyway\r\nkeyway_version:%s\r\n", out->len ? "\r\n" : "", kw_version);
     for (size_t i = 0; i < KW_ARRAY_LEN(counts); i++)
         kw_str_printf(out, "%s:%llu\r\n", counts[i].field, counts[i].value);
     kw_discovery_print_stats(out);

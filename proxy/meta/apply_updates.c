@@ -17,6 +17,7 @@
 #include "base/log.h"
 #include "base/net/bind.h"
 #include "base/resp/value_reader.h"
+#include "base/version.h"
 #include "base/warning.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/failover/witness.h"
@@ -455,7 +456,7 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
     struct kw_meta_identity identity = {
         .id = opts->server->info.run_id,
         .address = is_wildcard ? colon : address,
-        .version = KW_VERSION,
+        .version = kw_version,
         .workers = opts->workers,
         .sentinel_port = opts->sentinel_port,
         .user = opts->user,

@@ -16,6 +16,7 @@
 #include "base/net/channel.h"
 #include "base/net/listening.h"
 #include "base/systemd.h"
+#include "base/version.h"
 #include "cluster/proxies/proxies.h"
 #include "lua/registry/scripts.h"
 #include "proxy/acl/user_store.h"
@@ -47,7 +48,7 @@ struct kw_takeover *kw_takeover_new(void) {
     struct kw_takeover *takeover = kw_calloc(1, sizeof(*takeover));
     fcntl(KW_RESTART_CONTROL_FD, F_SETFD, FD_CLOEXEC);
     takeover->control = kw_channel_new(KW_RESTART_CONTROL_FD);
-    kw_channel_command(takeover->control, -1, "HELLO %d %s", (int)getpid(), KW_VERSION);
+    kw_channel_command(takeover->control, -1, "HELLO %d %s", (int)getpid(), kw_version);
     kw_listening_set_handed_over(true);
     kw_systemd_mute(true);
     return takeover;
@@ -63,7 +64,7 @@ static int check_format(const struct kw_channel_message *message) {
     fprintf(stderr,
             "keyway-proxy: Version %s does not support the running proxy's handover format (%u). Restart the proxy "
             "instead.\n",
-            KW_VERSION, (unsigned)format);
+            kw_version, (unsigned)format);
     return KW_EPROTOCOL;
 }
 

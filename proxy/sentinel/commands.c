@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "base/digest.h"
 #include "base/glob.h"
+#include "base/version.h"
 #include "base/warning.h"
 #include "proxy/core/server.h"
 #include "proxy/sentinel/internal.h"
@@ -409,7 +410,7 @@ static void run_info(struct call *call) {
                   "# Server\r\nredis_version:" REDIS_VERSION "\r\nredis_mode:sentinel\r\nkeyway_version:%s\r\n"
                   "run_id:%s\r\ntcp_port:%u\r\nuptime_in_seconds:%llu\r\n\r\n# Clients\r\nconnected_clients:%zu\r\n\r\n"
                   "# Sentinel\r\nsentinel_masters:%zu\r\nsentinel_tilt:0\r\nsentinel_ready_proxies:%zu\r\n",
-                  KW_VERSION, sentinel->proxies[0].id, kw_sentinel_peer_address(call->client, sentinel->proxies).port,
+                  kw_version, sentinel->proxies[0].id, kw_sentinel_peer_address(call->client, sentinel->proxies).port,
                   (unsigned long long)(kw_clock_ms() - sentinel->server->info.started_ms) / 1000,
                   sentinel->client_count, name_count(call), ready_count(sentinel));
     for (const char *cursor = call->settings->master_names; kw_sentinel_next_name(&cursor, &name);) {

@@ -77,6 +77,7 @@ def test_release(tmp_path, monkeypatch):
     (tree / "ansible/ignored.pyc").touch()
     (tree / "deploy/helm/keyway/ignored.pyc").touch()
     commit(tree)
+    subprocess.run(["git", "tag", "v" + VERSION], cwd=tree, check=True)
     done = release(tree, "--untested", "--base", podman.BASE, "--podman", podman.__file__)
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
 

@@ -80,4 +80,4 @@ class TestTemplates(unittest.TestCase):
     def test_versions_match_the_programs(self):
         version = subprocess.check_output([harness.bin_path("keyway-proxy"), "--version"], text=True).split()[1]
         with open(os.path.join(CHART, "Chart.yaml")) as f:
-            self.assertIn("appVersion: %s\n" % version, f.read())
+            self.assertIn("appVersion: %s\n" % version.replace("+", "~").partition("~")[0], f.read())

@@ -78,7 +78,7 @@ echo "Building Keyway $version from commit $(git rev-parse --short HEAD)..."
 # Ansible requires a UTF-8 locale and blocking standard streams.
 LC_ALL=C.UTF-8 ansible-galaxy collection build ansible --output-path "$output" </dev/null 2>&1 | cat
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) ./dev package >/dev/null
-cp build-package/packages/*_"$version"_*.deb "$output"
+cp build-package/packages/*.deb "$output"
 "$podman" build "${image_options[@]}" --tag "keyway:$version" .
 "$podman" save --output "$output/keyway-image_${version}_$(dpkg --print-architecture).tar" "keyway:$version"
 

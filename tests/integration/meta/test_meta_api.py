@@ -694,7 +694,9 @@ class Process(MetaTest):
     def test_version_and_help(self):
         with open(os.path.join(harness.REPO, "CMakeLists.txt")) as f:
             version = re.search(r"project\(keyway VERSION (\S+)", f.read()).group(1)
-        self.assertEqual(self.run_once("--version")[:2], (0, "keyway-meta %s\n" % version))
+        code, text, _ = self.run_once("--version")
+        self.assertEqual(code, 0)
+        self.assertRegex(text, r"^keyway-meta %s([~+]\d{14}\.\d+\.g\w{7}|~0\.unknown)?\n$" % re.escape(version))
         code, text, _ = self.run_once("--help")
         self.assertEqual(code, 0)
         for name in ("id", "raft-port", "announce", "peers", "join", "dir", "cluster-name", "meta-secret", "election-timeout",

@@ -30,7 +30,7 @@ SAMPLES = 60  # generated requests per command
 SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_keys.c",
            "cluster/catalog/command_learn.c", "cluster/catalog/serving.c", "cluster/redis_reply.c",
            "base/alloc.c", "base/arg.c", "base/clock.c", "base/server_dialect.c", "base/error.c", "base/glob.c", "base/json.c",
-           "base/log.c", "base/random.c", "base/resp/command_writer.c", "base/resp/value_reader.c", "base/str.c"]
+           "base/log.c", "base/random.c", "base/resp/command_writer.c", "base/resp/value_reader.c", "base/str.c", "base/version.c"]
 
 
 class ErrorReply(str):
@@ -110,7 +110,7 @@ def compile_probe(directory):
     program = os.path.join(directory, "command_probe")
     libraries = subprocess.check_output(["pkg-config", "--cflags", "--libs", "hiredis", "jansson"], text=True)
     command = shlex.split(os.environ.get("CC", "cc"))
-    command += ["-std=gnu11", "-D_GNU_SOURCE", '-DKW_VERSION="probe"', "-O1", "-g", "-I", harness.REPO, "-o", program]
+    command += ["-std=gnu11", "-D_GNU_SOURCE", "-O1", "-g", "-I", harness.REPO, "-o", program]
     command += shlex.split(os.environ.get("KEYWAY_PROBE_CFLAGS", ""))
     command += [os.path.join(harness.REPO, source) for source in SOURCES]
     subprocess.run(command + shlex.split(libraries) + ["-lpthread"], check=True)
