@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/clock.h"
 #include "base/file.h"
 #include "cli/backup/download_rdb.h"
 #include "cli/backup/manifest_and_files.h"
@@ -106,17 +105,6 @@ static void print_result(const struct kw_cli_context *cli, const struct kw_archi
     kw_cli_output(&text);
 }
 
-/* For the metric. The backup is good even if this fails. */
-static void record_time(struct kw_cli_context *cli, uint64_t taken_s) {
-    char text[24];
-    (void)snprintf(text, sizeof(text), "%llu", (unsigned long long)taken_s);
-    const redisReply *reply =
-        kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_BACKUP_TIME_KEY, text, NULL);
-    if (reply == NULL)
-        kw_report_error("Warning: Cannot record the time of the backup, so monitoring will not see it: %s",
-                        cli->meta->error);
-}
-
 static bool looks_like_address(const char *word) {
     bool is_numeric = word[strspn(word, "0123456789.:")] == '\0';
     bool has_login =
@@ -149,7 +137,6 @@ static int run_backup(struct kw_cli_context *cli) {
     backup.pause = (struct kw_backup_pause){.between_transactions = true, .fork = start_download, .ctx = &backup};
     bool good = kw_archive_create(archive) && kw_backup_retry(&shards, attempt, &backup) &&
                 describe_settings(cli, archive->manifest) && describe_shards(&shards, archive);
-    uint64_t taken_s = kw_clock_wall_us() / 1000000;
     if (good)
         kw_report_progress("Saving a snapshot of %zu shard%s. Writes were paused for %llums.", shards.count,
                            KW_CLI_PLURAL(shards.count), (unsigned long long)backup.pause.held_ms);
@@ -157,7 +144,7 @@ static int run_backup(struct kw_cli_context *cli) {
     good = good && kw_download_finish(backup.download, archive->dir_fd);
     kw_download_free(backup.download);
     good = good && kw_archive_commit(archive);
-    if (good) record_time(cli, taken_s);
+    if (good) kw_backup_record_time(cli, kw_archive_created_s(archive));
     if (good) print_result(cli, archive, "complete");
     kw_archive_close(archive);
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;

@@ -334,13 +334,21 @@ bool kw_archive_create(struct kw_archive *archive) {
     return open_directory(archive) && claim_directory(archive);
 }
 
+static const char time_format[] = "%Y-%m-%dT%H:%M:%SZ";
+
+uint64_t kw_archive_created_s(const struct kw_archive *archive) {
+    struct tm parts = {0};
+    if (strptime(kw_archive_text(archive->manifest, "created"), time_format, &parts) == NULL) return 0;
+    return (uint64_t)timegm(&parts);
+}
+
 void kw_archive_add_shard(struct kw_archive *archive, const char *address, const struct kw_slot_set *slots,
                           uint64_t memory_bytes) {
     KW_ASSERT(archive->marker_fd >= 0);
     char now[32];
     struct tm parts;
     struct kw_str text = {0};
-    (void)strftime(now, sizeof(now), "%Y-%m-%dT%H:%M:%SZ", gmtime_r(&(time_t){time(NULL)}, &parts));
+    (void)strftime(now, sizeof(now), time_format, gmtime_r(&(time_t){time(NULL)}, &parts));
     kw_cli_json_add(archive->manifest, "{ss}", "created", now);
     kw_slot_set_print(&text, slots);
     json_array_append_new(json_object_get(archive->manifest, "shards"),

@@ -66,6 +66,9 @@ uint64_t kw_archive_memory_bytes(const struct kw_archive *archive); /* the total
 /* Returns a text member of `object`, or "". The result is borrowed. */
 const char *kw_archive_text(const json_t *object, const char *name);
 
+/* Returns when the backup was taken, in Unix seconds, or 0 if the manifest does not say. */
+uint64_t kw_archive_created_s(const struct kw_archive *archive);
+
 /*
  * Calls `visit` for each function library, and for each key that belongs in a restore: Keyway's internal keys and the
  * remains of a slot migration do not. `visit` returns false to stop after reporting an error. Prints the progress as

@@ -4,6 +4,7 @@
  */
 #include "cli/backup/primaries.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -14,6 +15,7 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
+#include "cluster/restore.h"
 
 enum { FIRST_DELAY_MS = 100, LONGEST_DELAY_MS = 5000 };
 
@@ -86,6 +88,14 @@ bool kw_backup_broadcast(struct kw_backup_shards *shards, const char *command) {
 const char *kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key) {
     const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "GET", table, key, NULL);
     return kw_cli_meta_succeeded(cli, reply) ? kw_redis_string(reply) : NULL;
+}
+
+void kw_backup_record_time(struct kw_cli_context *cli, uint64_t taken_s) {
+    char text[24];
+    (void)snprintf(text, sizeof(text), "%llu", (unsigned long long)taken_s);
+    if (kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_BACKUP_TIME_KEY, text, NULL) == NULL)
+        kw_report_error("Warning: Cannot record the time of the backup, so monitoring will not see it: %s",
+                        cli->meta->error);
 }
 
 /* ---- Slots */

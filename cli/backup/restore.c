@@ -462,6 +462,15 @@ static bool has_settled(struct kw_backup_shards *shards, void *ctx) {
     return record_id(shards->cli, KW_RESTORE_KEY, &((struct restore *)ctx)->archive) && kw_backup_shards_open(shards);
 }
 
+/* The restored backup is the cluster's last one, unless the cluster has taken a later one. */
+static bool record_backup_time(struct kw_cli_context *cli, const struct kw_archive *archive) {
+    const char *last = kw_backup_read_record(cli, "families", KW_BACKUP_TIME_KEY);
+    if (last == NULL) return false;
+    uint64_t taken_s = kw_archive_created_s(archive);
+    if (strtoull(last, NULL, 10) < taken_s) kw_backup_record_time(cli, taken_s);
+    return true;
+}
+
 static bool replace_everything(struct restore *restore) {
     struct kw_cli_context *cli = restore->shards.cli;
     const struct kw_archive *archive = &restore->archive;
@@ -472,7 +481,8 @@ static bool replace_everything(struct restore *restore) {
         return false;
     }
     bool good = load_families(restore) && kw_backup_retry(&restore->shards, load_data, restore) &&
-                apply_redis_settings(cli, archive) && record_id(cli, KW_RESTORED_KEY, archive) && mark_finished(cli);
+                apply_redis_settings(cli, archive) && record_backup_time(cli, archive) &&
+                record_id(cli, KW_RESTORED_KEY, archive) && mark_finished(cli);
     if (!good)
         kw_report_error("The restore did not finish, and the cluster's data is incomplete. Fix the cause, then run the "
                         "same command again.");

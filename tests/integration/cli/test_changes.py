@@ -245,6 +245,15 @@ class Changes(AttachedTest):
         self.assertSuccess(self.cli("backup", temp_dir("backup")))
         self.assertLess(age(), 1000)
 
+    def test_restore_records_the_time_of_its_backup(self):
+        backup = temp_dir("backup")
+        self.assertSuccess(self.cli("backup", backup))
+        taken = int(self.keyway("GET", "families", "backup-time"))
+        for before, after in (("", taken), (taken + 60, taken + 60)):
+            self.keyway("PUT", "families", "backup-time", before)
+            self.assertSuccess(self.cli("restore", backup, "--replace"))
+            self.assertEqual(self.keyway("GET", "families", "backup-time"), b"%d" % after)
+
     def test_automatic_migration_has_a_reason(self):
         self.keyway("TOGETHER", 100, 16000)
         reason = "from shard 1 to shard 2 automatically, to co-locate slots that are often used together"
