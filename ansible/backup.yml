@@ -16,17 +16,23 @@
   roles:
     - role: keyway_common
   tasks:
+    - name: Choose the backup directory
+      ansible.builtin.set_fact:
+        keyway_set: "{{ backup | default('backups/' ~ now(utc=true, fmt='%Y-%m-%dT%H%M%SZ')) | expanduser | realpath }}"
+
+    - name: Check that the directory has no backup
+      ansible.builtin.assert:
+        that: (keyway_set ~ '/manifest.json') is not file
+        fail_msg: "{{ keyway_set }} already contains a backup, so no backup was taken. Pass a new directory, or omit `-e backup`."
+        quiet: true
+
     - name: Remove the staging directories of interrupted backups
       ansible.builtin.command: find /var/tmp -maxdepth 1 -name 'keyway-backup.*' -print -exec rm -rf {} +
       register: keyway_leftovers
       changed_when: keyway_leftovers.stdout | length > 0
 
-    - name: Choose the backup directory
-      ansible.builtin.set_fact:
-        keyway_set: "{{ backup | default('backups/' ~ now(utc=true, fmt='%Y-%m-%dT%H%M%SZ')) | expanduser | realpath }}"
-
     - name: Create the backup
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: backup
-      when: (keyway_set ~ '/manifest.json') is not file and not ansible_check_mode
+      when: not ansible_check_mode

@@ -60,6 +60,12 @@
           ansible.builtin.command: keyway-cli backup verify /var/cache/keyway/restore
           changed_when: false
 
+    # A backup of the empty cluster would displace a good one.
+    - name: Stop the scheduled backups
+      ansible.builtin.include_role:
+        name: keyway_operations
+        tasks_from: stop_backups
+
     - name: Stop all services and move their data aside
       ansible.builtin.include_role:
         name: keyway_cluster
@@ -110,3 +116,10 @@
     - keyway_proxy
     - role: keyway_address
       when: keyway_address | length > 0
+
+- name: Set up keyway-cli, backups and Prometheus
+  hosts: keyway_meta:keyway_shards:keyway_proxies
+  become: true
+  gather_facts: false
+  roles:
+    - role: keyway_operations

@@ -2,7 +2,7 @@
 # inventory, and the current values in old.yml as old_meta_secret, old_cluster_password or both. Then run:
 #   ansible-playbook rotate_secrets.yml -e @old.yml
 # Each proxy gets a hot restart in each phase. If the rotation is interrupted, run the same command again.
-# To rotate the client password, see docs/deploy/ansible.md.
+# To rotate the client password, see docs/security/credentials.md.
 - name: Rotate credentials
   hosts: keyway_meta:keyway_shards:keyway_proxies
   become: true

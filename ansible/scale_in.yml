@@ -1,6 +1,6 @@
 # Removes hosts from the cluster. If an entire shard is removed, its slots migrate to the other shards first.
 #   ansible-playbook scale_in.yml -e leave=seven,eight
-# Afterward, delete the hosts from the inventory. If the playbook is interrupted, run the same command again to resume.
+# Afterward, delete the hosts from the inventory and run site.yml. If the playbook is interrupted, run it again to resume.
 - name: Remove Redis nodes from the cluster
   hosts: keyway_meta
   become: true
@@ -27,6 +27,11 @@
           The variable 'leave' is empty, lists an unknown host, or lists every metadata node or proxy. No changes were made.
           Pass inventory host names, as in `-e leave=seven,eight`, and keep at least one of each.
         quiet: true
+
+    - name: Warn about the scheduled backups
+      ansible.builtin.debug:
+        msg: This removes the backup host. No backups are taken until you delete it from the inventory and run site.yml.
+      when: keyway_backup_host | default(groups['keyway_meta'][0]) in keyway_leave
 
     - name: Check cluster health
       ansible.builtin.include_role:
@@ -61,6 +66,16 @@
   roles:
     - role: keyway_common
   tasks:
+    - name: Stop the scheduled backups
+      ansible.builtin.include_role:
+        name: keyway_operations
+        tasks_from: stop_backups
+
+    - name: Delete the credentials of keyway-cli
+      ansible.builtin.file:
+        path: /etc/keyway/cli.conf
+        state: absent
+
     - name: Stop keepalived to release the virtual IP
       ansible.builtin.systemd:
         name: keepalived

@@ -43,3 +43,11 @@
     - role: keyway_address
       when: keyway_address | length > 0
       tags: [keyway_address]
+
+- name: Set up keyway-cli, backups and Prometheus
+  hosts: keyway_meta:keyway_shards:keyway_proxies
+  become: true
+  gather_facts: false
+  roles:
+    - role: keyway_operations
+      tags: [keyway_operations, keyway_configure]

@@ -97,6 +97,7 @@ def test_incomplete_backup_has_no_manifest(tmp_path):
     variables = {
         "ansible_python_interpreter": "/usr/bin/python3",
         "keyway_cli_environment": {"PATH": f"{tmp_path}:/usr/bin:/bin"},
+        "keyway_credentials_dir": str(tmp_path),
         "keyway_meta_nodes": "unused",
         "keyway_cluster_username": "unused",
         "keyway_set": str(backup),

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Runs test hosts for ansible/. Each is a set of namespaces with its own systemd, sshd, apt, disk and IP address.
 
-    hosts.py tree               Build the Debian tree that the hosts share, unless it exists.
+    hosts.py tree               Build the Debian tree that the hosts share, unless it is up to date.
     hosts.py up N               Start the hosts h1 to hN. Builds the tree if necessary.
     hosts.py packages DEB ...   Add packages to the hosts' local apt repository, which is their only source.
     hosts.py exec H ARG ...     Run a command as root on a host.
@@ -37,7 +37,7 @@ DROPPED_CAPS = ",".join("-" + name for name in "sys_time sys_module sys_rawio sy
 CONFINED = ["setpriv", "--bounding-set=" + DROPPED_CAPS, "--inh-caps=" + DROPPED_CAPS]
 TREE_PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,python3-minimal,python3-apt,sudo,iproute2,procps"
 # The packages that the playbooks install in addition to Keyway's.
-PLAYBOOK_PACKAGES = ("redis-server redis-tools keepalived openssl adduser "
+PLAYBOOK_PACKAGES = ("redis-server redis-tools keepalived openssl adduser prometheus rclone ca-certificates "
                      "libjansson4 libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1 libxxhash0").split()
 BOOT_S = 60
 
@@ -78,7 +78,8 @@ def index(directory):
 
 def build():
     """Builds the Debian tree under a temporary name and then renames it, so an existing tree is always complete."""
-    if TREE.exists():
+    contents, record = " ".join([TREE_PACKAGES, *PLAYBOOK_PACKAGES]), "srv/contents"
+    if (TREE / record).exists() and (TREE / record).read_text() == contents:
         return
     uri, release = mirror()
     fresh = STATE / "tree.new"
@@ -99,6 +100,8 @@ def build():
     (fresh / "etc/sudoers.d/deploy").write_text("deploy ALL=(ALL) NOPASSWD: ALL\n")
     for name in ("hostname", "resolv.conf"):
         (fresh / "etc" / name).unlink(missing_ok=True)
+    (fresh / record).write_text(contents)
+    shutil.rmtree(TREE, ignore_errors=True)
     fresh.rename(TREE)
 
 

@@ -176,6 +176,24 @@ def wait_healthy():
     wait_for(lambda: status().get("state") == "healthy", "the cluster to be healthy")
 
 
+def sudo(host, command):
+    """Runs a command line as an operator would, and returns its output. The command must succeed."""
+    done = subprocess.run(host.inside("runuser", "-u", "deploy", "--", "sudo", "sh", "-c", command), capture_output=True, text=True, timeout=180)
+    assert done.returncode == 0, "%s on %s:\n%s%s" % (command, host.name, done.stdout, done.stderr)
+    return done.stdout
+
+
+def assert_cli_needs_no_options():
+    """Also runs the documented cron line on every host, of which only the first may run the job."""
+    (cron,) = re.findall(r"(?m)^keyway-cli lock run report --no-wait .*", (ROOT / "docs/develop/locks.md").read_text())
+    cron, tokens = cron.replace("report", "report-%d" % time.time_ns()), []
+    for host in hosts.all_hosts():
+        assert "healthy" in sudo(host, "keyway-cli status")
+        assert "No problems found" in sudo(host, "keyway-cli doctor")
+        tokens += sudo(host, "env -i PATH=/usr/bin:/bin " + cron).split()
+    assert len(tokens) == 1 and tokens[0].isdigit(), tokens
+
+
 def snapshot():
     """Returns the configuration files' checksums and the services' process IDs, by host."""
     script = """md5sum /etc/redis/* /etc/keyway/* /etc/keyway-tls/* /etc/keepalived/* /var/lib/dpkg/status

@@ -315,7 +315,7 @@ def status_and_drill():
 def back_up_and_restore():
     shutil.rmtree(BACKUP, ignore_errors=True)
     assert proxy("SET", "saved", 1) == "OK"
-    converges("backup.yml", "-e", "backup=%s" % BACKUP, kill_at=["Back up the cluster", "Download the backup files"])
+    converges("backup.yml", "-e", "backup=%s" % BACKUP, kill_at=["Back up the cluster", "Download the backup files"], repeatable=False)
     assert hosts.text_of(*H1.inside("find", "/var/tmp", "-name", "keyway-*", "-o", "-name", "*.rdb")) == ""
     assert proxy("SET", "saved", 2) == "OK"
     restore = ("restore.yml", "-e", "backup=%s replace=yes" % BACKUP)

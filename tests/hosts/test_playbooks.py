@@ -14,8 +14,8 @@ import pytest
 
 import hosts
 import tls_harness
-from playbooks import (ADDRESS, CLIENT_PASSWORD, MARKER, SECRETS, SETTINGS, assert_only_one_host_restarted, cli, extra, new_hosts, play, redis,
-                       run_step, save_inventory, snapshot, status, under_load, variables_file, wait_for, wait_healthy)  # fmt: skip
+from playbooks import (ADDRESS, CLIENT_PASSWORD, MARKER, SECRETS, SETTINGS, assert_cli_needs_no_options, assert_only_one_host_restarted, cli,
+                       extra, new_hosts, play, redis, run_step, save_inventory, snapshot, status, under_load, variables_file, wait_for, wait_healthy)  # fmt: skip
 
 pytestmark = [pytest.mark.packages, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1800)]
 
@@ -59,6 +59,7 @@ def install():
     assert "keyway-cli create" in journal, "the journal lacks Ansible's module arguments, so searching it for secrets proves nothing"
     assert sorted(s["slot_count"] for s in status()["shards"]) == [5461, 5461, 5462], status()["shards"]
     wait_for(lambda: status().get("shards"), "the cluster to be attached")
+    assert_cli_needs_no_options()
 
 
 def install_again():
@@ -171,7 +172,7 @@ def back_up():
     assert redis("MSET", "a", 1, "b", 2, "c", 3, "cart:7:x", 4) == "OK"
     assert redis("ACL", "SETUSER", "ops", "on", ">" + OPS_PASSWORD, "~*", "+@all") == "OK"
     play("backup.yml", "-e", "backup=%s" % BACKUP)
-    assert play("backup.yml", "-e", "backup=%s" % BACKUP)[0] == 0
+    play("backup.yml", "-e", "backup=%s" % BACKUP, error="already contains a backup")
 
 
 def restore():

@@ -3,15 +3,17 @@ The layout of ansible/inventory.three-hosts.yml on real systemd hosts (hosts.py)
 proxy on each host. The playbooks run from the installed collection. The steps build on each other and run in order.
 """
 
+import json
 import re
 import shutil
 import subprocess
+import urllib.parse
 
 import pytest
 
 import hosts
-from playbooks import (MARKER, ROOT, SECRETS, SETTINGS, new_hosts, play, redis, run_step, save_inventory, status, under_load, wait_for,
-                       wait_healthy)  # fmt: skip
+from playbooks import (ADDRESS, MARKER, ROOT, SECRETS, SETTINGS, assert_cli_needs_no_options, new_hosts, play, redis, run_step, save_inventory,
+                       status, sudo, under_load, variables_file, wait_for, wait_healthy)  # fmt: skip
 
 yaml = pytest.importorskip("yaml")  # Installed with ansible-core.
 
@@ -20,7 +22,7 @@ pytestmark = [pytest.mark.packages, pytest.mark.slow, pytest.mark.timing, pytest
 HOSTS = [hosts.Host("h%d" % n) for n in (1, 2, 3)]
 PRIMARIES = {"%s:%d" % (host.address, 6379 + host.number) for host in HOSTS}
 NEXT_VALKEY = "99.0.0-1"  # the same programs, repackaged
-SITE, UPGRADE, RESTORE = ("keyway.keyway." + name for name in ("site", "rolling_upgrade", "restore"))
+SITE, UPGRADE, RESTORE, ROTATE = ("keyway.keyway." + name for name in ("site", "rolling_upgrade", "restore", "rotate_secrets"))
 
 
 def write_inventory(**settings):
@@ -57,6 +59,21 @@ def sentinel(host, *args):
     return redis("SENTINEL", *args, host=host.address, port=26379, password=SECRETS["keyway_sentinel_password"])
 
 
+def prometheus(path):
+    program = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1]).read().decode())"
+    return json.loads(hosts.text_of(*HOSTS[2].inside("python3", "-c", program, "http://127.0.0.1:9090/api/v1/" + path)))["data"]
+
+
+def query(expression):
+    return [float(series["value"][1]) for series in prometheus("query?query=" + urllib.parse.quote(expression))["result"]]
+
+
+def assert_tools_work():
+    (now,) = query("vector(time())")
+    assert_cli_needs_no_options()
+    wait_for(lambda: query("keyway_ready and timestamp(keyway_ready) > %f" % now) == [1] * 6, "Prometheus to scrape every process")
+
+
 def install():
     play(SITE, "-e", "keyway_redis_version=1.2", error="apt offers no valkey-server")
     play(SITE)
@@ -65,6 +82,40 @@ def install():
     assert version.startswith(SETTINGS["keyway_redis_version"]), version
     assert set(on_all("valkey-server", "ActiveState")) == {"inactive"} and set(on_all("valkey-server", "UnitFileState")) == {"disabled"}
     assert redis("CONFIG", "GET", "drain-delay", host=HOSTS[0].address).split() == ["drain-delay", "5"]
+
+
+def monitoring():
+    def errors():
+        return [redis("INFO", "errorstats", host=host.address) for host in HOSTS]
+
+    assert_tools_work()
+    assert "KeywayMetaNoLeader" in str(prometheus("rules"))
+    assert "127.0.0.1:9090" in sudo(HOSTS[2], "ss -Hlnt")
+    wait_for(lambda: query('ALERTS{alertname="KeywayBackupTooOld"}'), "the missing backup to be noticed")
+    assert redis("PING") == "PONG"
+    assert "NOAUTH" not in str(errors()), "keepalived's check counts as an error"
+
+
+def scheduled_backups():
+    def listing(directory):
+        return sudo(HOSTS[0], "ls %s || true" % directory).split()
+
+    local, remote, foreign = "/var/backups/keyway", "/srv/offsite", "scheduled-2001-01-01T000000Z"
+    assert on_all("keyway-backup.timer", "ActiveState") == ["active", "inactive", "inactive"]
+    sudo(HOSTS[0], f"mkdir -p {remote}/{foreign} && touch {remote}/{foreign}/manifest.json")
+    play(SITE, "--tags", "keyway_operations", "-e", "keyway_backup_schedule=*:*:0/5")
+    wait_for(lambda: "Deleted the expired backup" in sudo(HOSTS[0], "journalctl -u keyway-backup"), "the timer to take three backups")
+    sudo(HOSTS[0], "systemctl stop keyway-backup.timer && systemctl start keyway-backup")
+    kept = listing(local)
+    assert len(kept) == 2 and listing(remote) == [foreign, *kept]
+    sudo(HOSTS[0], f"keyway-cli backup verify {remote}/{kept[1]}")
+
+    # A failed upload neither deletes an earlier one nor lets the local disk fill up.
+    sudo(HOSTS[0], "rm /etc/keyway-rclone.conf && ! systemctl start keyway-backup")
+    assert listing(local)[:-1] == kept[1:] and listing(remote) == [foreign, *kept]
+    play(SITE, "--tags", "keyway_operations", "-e", "keyway_backup_host=h2")
+    assert on_all("keyway-backup.timer", "UnitFileState") == ["disabled", "enabled", ""]
+    play(SITE, "--tags", "keyway_operations")
 
 
 def change_proxy_settings():
@@ -115,19 +166,36 @@ def back_up_and_restore():
     shutil.rmtree(backup, ignore_errors=True)
     assert redis("MSET", "a", 1, "b", 2, "c", 3, **proxy) == "OK"
     play("keyway.keyway.backup", "-e", "backup=%s" % backup)
+    play("keyway.keyway.backup", "-e", "backup=%s" % backup, error="already contains a backup")
     assert redis("MSET", "a", 0, "later", 1, **proxy) == "OK"
     play(RESTORE, "-e", "backup=%s replace=yes" % backup)
     assert_layout()
     assert redis("MGET", "a", "b", "c", "later", **proxy).split() == list("123")
+    assert_tools_work()
+    assert len(query("keyway_meta_backup_age_seconds < 900")) == 3
+    assert HOSTS[0].unit_property("keyway-backup.timer", "ActiveState") == "active"
+
+
+def rotate():
+    old = {"old_meta_secret": SECRETS["keyway_meta_secret"], "old_cluster_password": SECRETS["keyway_cluster_password"]}
+    SECRETS.update(keyway_meta_secret="another " + MARKER, keyway_cluster_password="it's new " + MARKER)
+    write_inventory()
+    play(ROTATE, "-e", variables_file(**old))
+    wait_healthy()
+    assert_tools_work()
+    sudo(HOSTS[0], "systemctl start keyway-backup")
 
 
 STEPS = {
     "install": install,
+    "monitoring": monitoring,
+    "scheduled_backups": under_load(scheduled_backups, stay_connected=True),
     "change_proxy_settings": under_load(change_proxy_settings, stay_connected=True),
     "host_crash_and_reboot": under_load(crash_host, sudden=True),
     "upgrade_keyway_only": under_load(upgrade_keyway, stay_connected=True),
     "upgrade_valkey_and_drain": under_load(upgrade_valkey_and_drain),
     "backup_and_restore": back_up_and_restore,
+    "rotate_credentials": rotate,
 }
 
 
@@ -135,7 +203,7 @@ STEPS = {
 def completed_steps(tmp_path_factory):
     """Boots the hosts, offers them two versions of Valkey, and installs the collection."""
     directory = tmp_path_factory.mktemp("collection")
-    with new_hosts(len(HOSTS), by_mitogen=(SITE, UPGRADE, RESTORE)), pytest.MonkeyPatch.context() as patch:
+    with new_hosts(len(HOSTS), by_mitogen=(SITE, UPGRADE, RESTORE, ROTATE)), pytest.MonkeyPatch.context() as patch:
         hosts.run("apt-get", "-qq", "-o", "APT::Sandbox::User=root", "download", "valkey-server", "valkey-tools", cwd=directory)
         valkey = sorted(directory.glob("*.deb"))
         hosts.offer_packages([*valkey, *hosts.repackage(valkey, "newer", NEXT_VALKEY).iterdir()])
@@ -144,6 +212,8 @@ def completed_steps(tmp_path_factory):
         hosts.run("ansible-galaxy", "collection", "build", ROOT / "ansible", **quietly)
         hosts.run("ansible-galaxy", "collection", "install", *directory.glob("*.tar.gz"), **quietly)
         version = re.match(r"\d+\.\d+", hosts.text_of("dpkg-deb", "--field", valkey[0], "Version"))[0]
+        SECRETS.update(keyway_backup_rclone_config="# %s\n[offsite]\ntype = local\n" % MARKER)
+        SETTINGS.update(keyway_address=ADDRESS, keyway_prometheus_host="h3", keyway_backup_keep=2, keyway_backup_remote="offsite:/srv/offsite")
         write_inventory(keyway_redis_server="valkey", keyway_redis_version=version, keyway_packages=str(hosts.KEYWAY_PACKAGES))
         yield []
 

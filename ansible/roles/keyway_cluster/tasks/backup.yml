@@ -20,11 +20,12 @@
 
 - name: Take the backup and download it
   block:
+    # The lock waits for a scheduled backup on this host.
     - name: Back up the cluster
       ansible.builtin.shell:
         cmd: |
           set -e
-          keyway-cli backup . --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }} >&2
+          flock {{ keyway_credentials_dir }} keyway-cli backup . --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }} >&2
           chown --reference=. ./*
           ls shard-*.rdb
         chdir: "{{ keyway_cluster_stage }}"

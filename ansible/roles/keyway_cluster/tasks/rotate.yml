@@ -26,6 +26,12 @@
     tasks_from: configure
   when: inventory_hostname in groups['keyway_proxies']
 
+# Both the old and the new credentials are valid at this point.
+- name: Update the credentials of keyway-cli and Prometheus
+  ansible.builtin.include_role:
+    name: keyway_operations
+  when: keyway_round == 2
+
 - name: Record that this phase is complete
   block:
     - name: Write the progress file

@@ -29,6 +29,11 @@ keyway_tls_folder: /etc/keyway-tls
 # Virtual IP for the proxies: an unused address on their subnet. If empty, keepalived is not installed.
 keyway_address: ""
 
+# Inventory name of the proxy or metadata host that runs Prometheus. If empty, Prometheus is not installed.
+keyway_prometheus_host: ""
+# This password grants access only to the metrics.
+keyway_prometheus_password: "{{ ('prometheus ' ~ keyway_meta_secret) | hash('sha256') }}"
+
 # ACL user that Keyway uses on the Redis nodes. The keyway_redis role creates it and disables the default user.
 keyway_cluster_username: keyway
 

@@ -64,3 +64,10 @@ argument_specs:
       keyway_restart_timeout:
         type: int
         description: Seconds that a restarted service may take to be ready, not counting the loading of data.
+      keyway_prometheus_host:
+        type: str
+        description: Proxy or metadata host on which to install Prometheus.
+      keyway_prometheus_password:
+        type: str
+        no_log: true
+        description: Password with which Prometheus reads the metrics.

@@ -1,0 +1,2 @@
+dependencies:
+  - role: keyway_common

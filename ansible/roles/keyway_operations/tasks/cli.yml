@@ -1,0 +1,21 @@
+# The packages of the proxy and the metadata node create this directory, but a host may run only Redis.
+- name: Create the configuration directory
+  ansible.builtin.file:
+    path: /etc/keyway
+    state: directory
+    mode: "0750"
+
+- name: Give root the addresses and credentials of the cluster
+  block:
+    - name: Write cli.conf
+      ansible.builtin.template:
+        src: cli.conf.j2
+        dest: /etc/keyway/cli.conf
+        owner: root
+        mode: "0600"
+      diff: false
+      no_log: true
+  rescue:
+    - name: Report the error that no_log hid
+      ansible.builtin.fail:
+        msg: "Cannot write /etc/keyway/cli.conf: {{ keyway_hidden_error }}"
