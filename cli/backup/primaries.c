@@ -106,6 +106,9 @@ static bool read_slots(struct kw_backup_shards *shards) {
     memset(&missing, 0xff, sizeof(missing));
     if (!kw_backup_ask(shards, "CLUSTER NODES")) return false;
     for (struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
+        /* Waiting does not fix a denied command. The repetition reports it, with advice. */
+        bool denied = kw_redis_is_error(shard->reply, "NOAUTH") || kw_redis_is_error(shard->reply, "NOPERM");
+        if (denied && kw_cli_redis_node_text(&shard->node, "CLUSTER NODES") == NULL) return false;
         if (!kw_cli_cluster_nodes_own_slots(kw_redis_string(shard->reply), &shard->slots))
             return kw_backup_postpone(shards, moving);
         owned += kw_slot_set_count(&shard->slots);

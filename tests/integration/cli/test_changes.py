@@ -245,6 +245,10 @@ class Changes(AttachedTest):
         self.assertSuccess(self.cli("backup", temp_dir("backup")))
         self.assertLess(age(), 1000)
 
+    def test_backup_names_a_missing_password(self):
+        result = self.cli("backup", temp_dir("backup"), env={"KEYWAY_CREDENTIALS": os.devnull})
+        self.assertExit(result, FAILED, "the node requires a password")
+
     def test_restore_records_the_time_of_its_backup(self):
         backup = temp_dir("backup")
         self.assertSuccess(self.cli("backup", backup))
