@@ -4,7 +4,7 @@ include(CheckCCompilerFlag)
 # Flags that every Keyway target needs, whatever CFLAGS contains.
 add_library(kw_flags INTERFACE)
 target_include_directories(kw_flags INTERFACE ${PROJECT_SOURCE_DIR})
-target_compile_definitions(kw_flags INTERFACE _GNU_SOURCE KW_VERSION="${PROJECT_VERSION}")
+target_compile_definitions(kw_flags INTERFACE _GNU_SOURCE)
 target_compile_options(kw_flags INTERFACE
   -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes -Wpointer-arith -Wvla
   -fno-omit-frame-pointer -fno-strict-aliasing)
