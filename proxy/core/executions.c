@@ -246,6 +246,7 @@ static struct origin find_senders(struct kw_executions *all, const struct origin
         uv_mutex_lock(&senders->lock);
         for (const struct sender *row = senders->rows; row && row < senders->rows + SENDERS; row++) {
             if (row->origin.operation != logged->operation || row->at_us + WINDOW_S * 1000000ULL < now_us) continue;
+            if (!row->origin.cmd) continue; /* its operation can be 0, like that of an empty script */
             if (!row->any_prefix && strcmp(row->origin.prefix, logged->prefix) != 0) continue;
             if (found.user[0])
                 add_user(found.user, row->origin.user);
