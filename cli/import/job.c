@@ -179,7 +179,8 @@ static bool finish(struct kw_import_job *job) {
 static void poll_requests(struct kw_import_job *job) {
     struct kw_import_verification *all = &job->verification;
     if (!kw_import_requests_poll(job)) return;
-    if (all->verdict == KW_IMPORT_DIFFERENT) job->request.skips_verify = false;
+    job->request.skips_verify = (job->request.skips_verify || job->options->skips_verify) &&
+                                job->request.action == KW_IMPORT_SWITCH && all->findings.len == 0;
     if (job->request.skips_verify) return;
     if (job->request.action == KW_IMPORT_VERIFY || all->verdict != KW_IMPORT_VERIFYING || !all->repairs)
         all->verdict = KW_IMPORT_UNVERIFIED;
@@ -190,16 +191,22 @@ static void poll_requests(struct kw_import_job *job) {
 static bool verify(struct kw_import_job *job) {
     const struct kw_import_verification *all = &job->verification;
     bool is_requested = job->request.action == KW_IMPORT_VERIFY;
-    if (!is_requested && (job->options->skips_verify || job->request.skips_verify)) {
+    bool is_unasked = job->request.action == KW_IMPORT_NO_ACTION;
+    if (is_unasked ? job->options->skips_verify : job->request.skips_verify) {
         for (unsigned i = 0; i < job->count; i++) job->sources[i].phase = KW_IMPORT_FOLLOW;
         if (all->verdict != KW_IMPORT_EQUAL) job->verification.verdict = KW_IMPORT_UNVERIFIED;
         return true;
     }
-    if (all->verdict == KW_IMPORT_UNVERIFIED) kw_import_verify_begin(job, !is_requested);
+    /* Applications may have moved to the target since the previous run, and repairs would undo their writes. */
+    if (all->verdict == KW_IMPORT_UNVERIFIED) kw_import_verify_begin(job, is_unasked ? !job->resumed : !is_requested);
     if (all->verdict == KW_IMPORT_VERIFYING) {
         if (!kw_import_verify_step(job)) return false;
         kw_import_clear_progress(job);
         if (!job->options->json) (void)kw_import_verify_report(job, false);
+        if (is_unasked && all->verdict == KW_IMPORT_DIFFERENT)
+            kw_report_progress("Still copying changes. If applications already use %s, press Ctrl-C. Otherwise, to cut "
+                               "over, run this command again on this host with --switch.",
+                               job->options->target);
     }
     if (is_requested && (all->verdict == KW_IMPORT_DIFFERENT || kw_import_is_replicated(job, CONFIRM_MS)))
         kw_import_respond(job, kw_import_verify_report);
@@ -233,7 +240,7 @@ void kw_import_job_run(struct kw_import_job *job) {
     uint64_t tick_ms = 0, retry_at_ms = 0;
     kw_cli_screen_catch_signals();
     if (options->switches)
-        job->request.action = KW_IMPORT_SWITCH;
+        job->request = (struct kw_import_request){.action = KW_IMPORT_SWITCH, .skips_verify = options->skips_verify};
     else if (!options->no_follow)
         kw_import_requests_open(job);
     begin(job);

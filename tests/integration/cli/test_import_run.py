@@ -100,6 +100,23 @@ class OneRun(ImportTest):
         output = self.switch(follower, "--json")
         self.assertTrue(json.loads(output[output.index("{") :])["switched"])
 
+    def test_resuming_keeps_newer_data_until_a_cutover(self):
+        self.send("SET a 1")
+        self.run_cli(0, "--no-follow")
+        new = self.client()
+        self.assertNoErrors(new.pipeline([("SET", "a", 2), ("SET", "b", 2)]))
+        follower = self.start()
+        self.wait_output(follower, "with --switch")
+        self.assertEqual(new("MGET", "a", "b"), [b"2", b"2"])
+        self.switch(follower)
+
+    def test_skip_verify_does_not_forget_known_differences(self):
+        self.send("SET a 1")
+        follower = self.follow("--skip-verify")
+        self.client().ok("SET", "a", 2)
+        self.assertIn("A cutover replaces", self.run_cli(3, command="import verify"))
+        self.switch(follower)
+
     def test_no_cutover_while_a_key_keeps_differing(self):
         self.send("SET a 1")
         self.run_cli(0, "--no-follow")
