@@ -170,7 +170,8 @@ int kw_import_verify_report(const struct kw_import_job *job, bool json) {
     }
     if (kw_import_failed(job)) kw_report_error("%s", job->error);
     if (json)
-        kw_cli_json_print(json_pack("{sI sI sb}", "different", all->different, "busy", busy, "equal", same));
+        kw_cli_json_print(
+            json_pack("{sI sI sb}", "different", all->different, "busy", busy, "equal", same && busy == 0));
     else if (same && busy > 0)
         (void)printf(
             "No differences found. The cutover will also compare %llu key%s that the %s is constantly copying again.\n",
