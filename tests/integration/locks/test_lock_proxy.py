@@ -117,7 +117,7 @@ class Commands(LockProxyTest):
         self.assertEqual(self.c("COMMAND", "DOCS", "get", "lock", "nosuch", "session")[::2], [b"get", b"lock", b"session"])
         self.assertEqual(self.c("COMMAND", "GETKEYS", "GET", "lock"), [b"lock"])
         self.assertError(self.c("COMMAND", "GETKEYS", "LOCK", "INFO", "a"), "ERR The command has no key arguments")
-        self.assertIn(b"OPEN PX <ms> [REQ <id>]", self.c("SESSION", "HELP"))
+        self.assertIn(b"OPEN (PX <ms> | EX <seconds>) [REQ <id>]", self.c("SESSION", "HELP"))
         self.assertIn(b"[KEEPALIVE CONNECTION]", b"".join(self.c("LOCK", "HELP")))
         self.assertError(self.c("LOCK", "ACQUIRE", "l"), "ERR wrong number of arguments for 'lock|acquire' command")
         self.assertError(self.c("LOCK", "NONE"), "ERR unknown subcommand")
