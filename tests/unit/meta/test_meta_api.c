@@ -216,7 +216,7 @@ static const char *parse_lock_args(enum kw_lock_op op, const char *text, struct 
 static void test_parses_lock_arguments(void **state KW_UNUSED) {
     struct kw_api_lock_args parsed;
     struct kw_lock_request *request = &parsed.request;
-    assert_string_equal(parse_lock_args(KW_LOCK_ACQUIRE, "owner b a px owner o Px 30 wait 5 limit 2 req 7", &parsed),
+    assert_string_equal(parse_lock_args(KW_LOCK_ACQUIRE, "owner b a pz Px 30 owner o wait 5 limit 2 req 7", &parsed),
                         "");
     assert_int_equal(request->name_count, 4); /* the first argument is always a name; names are sorted */
     assert_memory_equal(request->names[0].data, "a", 1);
