@@ -56,7 +56,7 @@ static bool receive_key(struct scanner *scanner, const struct kw_cli_key_scan *s
     for (unsigned q = 0; q < scan->query_count && complete; q++) {
         replies[q] = kw_cli_pool_node_reply(scanner->node);
         complete = replies[q] != NULL;
-        scanner->busy |= kw_redis_is_error(replies[q], "BUSY ");
+        scanner->busy |= complete && kw_redis_is_error(replies[q], "BUSY ");
     }
     scanner->next += !scanner->busy;
     struct kw_cli_key key = {.node = scanner->index, .name = name, .replies = replies};
