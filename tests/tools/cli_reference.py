@@ -28,7 +28,7 @@ def help_pages(program):
         return subprocess.run([program, *name.split(), "--help"], capture_output=True, text=True, check=True).stdout
 
     pages = {"": help_of("")}
-    for command in re.findall(r"^  (?!help )([a-z]+)  ", pages[""].partition("\nCredentials file")[0], re.M):
+    for command in re.findall(r"^  (?!help )([a-z][a-z-]+)  ", pages[""].partition("\nCredentials file")[0], re.M):
         pages[command] = help_of(command)
         for action in re.findall(r"^  ([a-z]+)  ", section(pages[command], "Actions"), re.M):
             pages[f"{command} {action}"] = help_of(f"{command} {action}")
