@@ -634,7 +634,7 @@ class Invocation(CliTest):
         self.assertEqual(complete("status", "--w"), ["--watch"])
         self.assertEqual(complete("local", "down", "--"), ["--dir", "--wipe", "--dry-run", "--help"])
         commands = complete("")
-        self.assertEqual(commands, re.findall(r"^  ([a-z][a-z-]+) ", self.cli("help", meta=False).stdout.split("Credentials file")[0], re.M))
+        self.assertEqual(commands, re.findall(r"^  ([a-z][a-z-]+)  ", self.cli("help", meta=False).stdout.split("Credentials file")[0], re.M))
         for command in commands:
             for arg in complete(command, "") if command != "help" else []:
                 self.assertSuccess(self.cli(command, arg, "--help", meta=False), "Usage:\n  keyway-cli %s %s" % (command, arg))
