@@ -534,7 +534,7 @@ static void verdict_print(const struct kw_cli_status *status, redisReply *const 
     kw_str_append_text(out, "\n");
     kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons, width);
     if (count > 0) kw_str_append_text(out, "\nWARNINGS\n");
-    for (size_t i = 0; i < count; i++) {
+    for (size_t i = 0; warnings != NULL && i < count; i++) {
         const char *text = kw_redis_string(warnings[i]);
         kw_cli_paragraph_print(out, REASON_MARK, text, strlen(text), width);
     }
