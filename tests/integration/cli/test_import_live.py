@@ -50,7 +50,7 @@ class Generator(random_commands.Generator):
 
 
 class Leaderboard(Transfer):
-    def leaderboard(self, members, padding, rate):
+    def leaderboard(self, members, padding, rate, verifies=False):
         """Returns the longest pause of the cutover in milliseconds."""
         self.fill("'ZADD', 'leaderboard', i, member", members, padding)
         self.source("XGROUP", "CREATE", "events", "workers", 0, "MKSTREAM")
@@ -73,15 +73,18 @@ class Leaderboard(Transfer):
         with self.writing(self.source, batch, 0.01, backoff=0) as times:
             before, begun = sent(), time.monotonic()
             first = self.finish(self.start("--no-follow"), 0, 800)
-            output = self.finish(self.start("--switch", "--skip-verify"), 0, 800)
+            output = self.finish(self.start("--switch", *["--skip-verify"] * (not verifies)), 0, 800)
             took, batches, traffic = time.monotonic() - begun, len(times), sent() - before
         changes = int(self.source.info("replication")["master_repl_offset"])
         paused = max(map(int, re.findall(r"(?:paused for|pausing writes for) (\d+)ms", output)))
         print("\n%d members, %.0f s, %.0f writes per second: paused %d ms, longest wait %.0f ms; sent %.1f MB for %.1f MB of data (%.1f MB in memory) and %.1f MB of changes"
               % (members, took, batches * (rate // 100 + 7) / took, paused, max(times) * 1000, traffic / 1e6, data / 1e6, self.source("MEMORY", "USAGE", "leaderboard") / 1e6, changes / 1e6))  # fmt: skip
         self.assertIn("Copying the large key leaderboard", first)
-        self.assertLess(traffic, 1.5 * data + changes)
-        self.assertEqual(self.source.calls("zrange"), 0, "the key was read with one command")
+        self.assertLess(traffic, 1.5 * data * (2 if verifies else 1) + changes)  # verification reads the data again
+        if verifies:
+            self.assertGreater(self.source.calls("zrange"), members // 1000, "the key was not compared in pages")
+        else:
+            self.assertEqual(self.source.calls("zrange"), 0, "the key was read with one command")
         return paused
 
 
@@ -94,6 +97,10 @@ class Live(Leaderboard, harness.ProxyTest):
 
     def test_leaderboard(self):
         self.leaderboard(9000, "p" * 4000, 300)
+        self.assert_equal()
+
+    def test_leaderboard_with_verification(self):
+        self.leaderboard(9000, "p" * 4000, 300, verifies=True)
         self.assert_equal()
 
     def test_large_keys_that_change_while_they_are_copied(self):
