@@ -279,6 +279,7 @@ void kw_families_print_info(rm_info_context *info) {
     if (stored_serial) rm.InfoAddFieldLongLong(info, "families_serial", (long long)stored_serial);
     rm.InfoAddFieldLongLong(info, "move_serial", (long long)state.serial);
     rm.InfoAddFieldLongLong(info, "moves_keys", moves_keys);
+    if (is_pausing()) rm.InfoAddFieldLongLong(info, "families_paused", 1);
 }
 
 uint64_t kw_families_serial(void) {

@@ -4,6 +4,7 @@
  */
 #include "proxy/request/lock_retry.h"
 
+#include "base/alloc.h"
 #include "base/error.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/nodes/server_module.h"
@@ -23,6 +24,7 @@
 
 enum {
     RECENT_US = 500 * 1000,
+    PAUSE_CHECK_US = 100 * 1000,
     PARKED_US = 1000 * 1000,     /* several sweeps; see proxy/txn/stale_lock_sweep.c */
     PARKED_WAIT_US = 100 * 1000, /* in a parked slot, for the locks of other transactions */
 };
@@ -134,13 +136,34 @@ bool kw_locked_recently(const struct kw_node *node) {
     return node->rejection_us && kw_worker_now_us(node->worker) - node->rejection_us < RECENT_US;
 }
 
-void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req) {
-    static const char text[] = "-TRYAGAIN A key was still locked after 'request-timeout'. The command did not run. "
-                               "Run `keyway-cli status` and `keyway-cli transactions list` to find the holder.\r\n";
+static void on_module_info(struct kw_link *link, struct kw_request *req, const char *head KW_UNUSED,
+                           size_t len KW_UNUSED) {
+    char *info = kw_request_copy_reply(req);
+    link->node->has_paused_keys = strstr(info, "families_paused:1") != NULL;
+    kw_free(info);
+}
+
+/* A family change causes the same rejection as a lock, so only the node can tell which one a request waits for. */
+static void check_family_pause(struct kw_node *node, uint64_t now_us) {
+    static const struct kw_reply_handler handler = {.reply = on_module_info, .keeps_reply = true};
+    if (now_us - node->pause_checked_us < PAUSE_CHECK_US) return;
+    node->pause_checked_us = now_us;
+    struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
+    if (link) (void)kw_link_send_command(link, &handler, "INFO keyway");
+}
+
+void kw_locked_reply_timeout(const struct kw_node *node, struct kw_request *req) {
+    static const char locked[] = "-TRYAGAIN A key was still locked after 'request-timeout'. The command did not run. "
+                                 "Run `keyway-cli status` and `keyway-cli transactions list` to find the holder.\r\n";
+    static const char paused[] = "-TRYAGAIN A key family was still changing after 'request-timeout'. The command did "
+                                 "not run. Check the log of the metadata leader.\r\n";
+    struct kw_worker *worker = node->worker;
+    bool is_paused = node->has_paused_keys && kw_worker_now_us(worker) - node->pause_checked_us < RECENT_US;
+    const char *text = is_paused ? paused : locked;
     if (req->slot >= 0 && kw_slots_is_open(worker, (unsigned)req->slot))
         kw_request_reply_error(worker, req, KW_STILL_MIGRATING, req->slot);
     else
-        kw_request_reply_text(worker, req, text, sizeof(text) - 1);
+        kw_request_reply_text(worker, req, text, strlen(text));
 }
 
 /* Returns the delay before the retry. */
@@ -195,7 +218,9 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     req->rejected = true;
     req->pipeline->retry_window = 1;
     if (req->guard) req->guard = KW_GUARD_WANTED;
-    if (!kw_route_reply_outage(worker, req)) kw_locked_reply_timeout(worker, req);
+    if (!is_fenced && now_us - req->start_us >= kw_request_timeout_us(worker) / 2)
+        check_family_pause(link->node, now_us);
+    if (!kw_route_reply_outage(worker, req)) kw_locked_reply_timeout(link->node, req);
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
     /* After the deadline, the request stays parked until kw_dispatch_expire() fails it. */
     bool late = req->lock.waits && now_us - req->start_us >= kw_request_timeout_us(worker);

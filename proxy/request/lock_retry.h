@@ -48,5 +48,5 @@ unsigned kw_locked_count_parked(uint64_t now_us);
 
 /* Returns true if the node has just rejected something, so that a request that timed out was waiting for a lock. */
 bool kw_locked_recently(const struct kw_node *node);
-/* Sets the reply of a request that has waited for a lock until `request-timeout`. */
-void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req);
+/* Sets the reply of a request that the node has rejected until `request-timeout`. It names the cause. */
+void kw_locked_reply_timeout(const struct kw_node *node, struct kw_request *req);

@@ -92,7 +92,7 @@ static void reply_unavailable(struct kw_worker *worker, struct kw_request *req) 
                                "CLUSTERDOWN No shard has a serving primary. Run `keyway-cli status` for details. The "
                                "command did not run.");
     } else if (kw_locked_recently(node)) {
-        kw_locked_reply_timeout(worker, req);
+        kw_locked_reply_timeout(node, req);
     } else if (node->busy.since_us) {
         kw_request_reply_error(worker, req, "%s", node->busy.text);
     } else {

@@ -109,6 +109,8 @@ struct kw_node {
     uint8_t module;               /* enum kw_module_state: the last probe's result, until the node may have restarted */
     uint64_t rejection_us;        /* when a lock last rejected a request; 0: never */
     uint64_t rejection_rtt_us;    /* the round trip time of that request */
+    uint64_t pause_checked_us;    /* when it was last asked whether a family change has paused keys */
+    bool has_paused_keys;         /* its answer */
     enum kw_sync sync;            /* a replica's place in the in-sync set */
     uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/replica_wait.c */
     unsigned failures;            /* consecutive failed connects */

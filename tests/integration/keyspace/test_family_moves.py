@@ -312,6 +312,22 @@ class Moves(MovesTest):
             in_flight = "INDOUBT" if command[0] == "MSETNX" else "TIMEOUT"
             self.assertIn(worker.finish().code, ("TRYAGAIN", "TIMEOUT", in_flight), (command, worker.result))
 
+    def test_tryagain_tells_a_change_from_a_lock(self):
+        c = self.enterContext(self.start_proxy({**self.directives, "request-timeout": 500}).client())
+
+        def error():
+            # A slow host can also time out while the node has the command.
+            return wait_until(lambda: (reply := c("GET", "app:1:key")).code == "TRYAGAIN" and reply.text, 30, "TRYAGAIN")
+
+        self.fill(100)
+        change = self.start_stalled_change(*SET)
+        self.assertIn("A key family was still changing", error())
+        self.allow_moves()
+        change.finish()
+        wait_until(lambda: c("GET", "app:1:key") == b"1", 30, "the new name")
+        with self.locked("app:{1}:key"):
+            self.assertIn("A key was still locked", error())
+
     def test_family_that_shadows_another(self):
         c, queued = self.c, self.connect(0)
         c.pipeline([("KEYWAY", "FAMILY", "SET", "jobs", "jobs:{*}:*"), SET, ("SET", "app:1:a", 10)])

@@ -123,6 +123,8 @@ class Redirects(harness.ProxyTest):
                 reply = c("MGET", self.keys[0], self.keys[9])
                 self.assertError(reply, ("TRYAGAIN", "TIMEOUT"))  # TIMEOUT if the last retry is still in flight
                 self.assertGreater(time.monotonic() - start, 0.6)
+                cause = "TRYAGAIN Slot %d was still migrating" % harness.slot_of(self.keys[0])
+                harness.wait_until(lambda: c("WATCH", self.keys[0]).text.startswith(cause), 10, cause)
                 c.ok("CONFIG", "SET", "request-timeout", 20000)
                 self.assertEqual(c("GET", self.keys[0]), self.keys[0])
         finally:

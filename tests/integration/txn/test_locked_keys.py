@@ -283,7 +283,7 @@ class Retries(LockTest):
             for commands in ([("INCR", self.a)] * 3, [("BLPOP", self.a, 0)], [("MULTI",), ("INCR", self.a), ("EXEC",)]):
                 # A slow host can also time out while the node has the command.
                 reply = wait_until(lambda: [r for r in c.pipeline(commands)[-1:] if r.code == "TRYAGAIN"], 30, "TRYAGAIN")[0]
-                self.assertIn("The command did not run", reply.text)
+                self.assertIn("A key was still locked after 'request-timeout'. The command did not run", reply.text)
         self.assertEqual(self.as_lock_holder("EXISTS", self.a), 0)
 
     def test_a_starving_command_reserves_its_slot(self):
