@@ -307,7 +307,7 @@ static const char *current_obstacle(struct kw_server *server) {
     if (kw_drain_is_final(server->drain)) return "The proxy is shutting down.";
     if (server->taking_over) return "Another hot restart is in progress.";
     if (server->drain_phase != KW_DRAIN_OFF) return "The proxy is draining. Cancel the drain first.";
-    if (kw_alert_flags(&server->alert) & KW_ALERT_PAUSE)
+    if (kw_clock_us() < server->alert.pause_end_us)
         return "CLIENT PAUSE is in effect, and the new process would not honor it. Try again when it has ended.";
     return NULL;
 }

@@ -394,6 +394,7 @@ class Process(RestartTest):
 
     def test_cli(self):
         self.start()
+        self.client().ok("CLIENT", "PAUSE", 0, "WRITE")  # expires without a write that would notice
         argv = [bin_path("keyway-cli"), "proxy", "upgrade", "%s:%d" % (harness.HOST, self.proxy.port)]
         result = subprocess.run(argv, capture_output=True, text=True, timeout=90)
         self.assertEqual(result.returncode, 0, result.stderr)
