@@ -160,6 +160,11 @@ size_t kw_request_args(const struct kw_request *req, struct kw_arg **argv) {
     return req->frame.rest.bytes ? 0 : kw_request_next_argv(&frame, argv);
 }
 
+struct kw_arg kw_request_arg(const struct kw_request *req, unsigned nth) {
+    struct kw_arg arg, head = kw_frame_head(&req->frame);
+    return head.data && kw_request_peek_arg(head.data, head.len, nth, &arg) ? arg : (struct kw_arg){0};
+}
+
 bool kw_request_keys_init(struct kw_request_keys *parsed, const struct kw_request *req) {
     kw_key_positions_init(&parsed->keys);
     parsed->argc = kw_request_args(req, &parsed->argv);

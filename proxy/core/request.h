@@ -281,6 +281,8 @@ static inline struct kw_arg kw_frame_head(const struct kw_frame *frame) {
  * array. Returns their number, or 0 if the frame is not in one piece.
  */
 size_t kw_request_args(const struct kw_request *req, struct kw_arg **argv);
+/* Borrows one argument from kw_frame_head(). Its data is NULL if it is not there. */
+struct kw_arg kw_request_arg(const struct kw_request *req, unsigned nth);
 
 /* Returns true if `frame`, which is the start of the request's command, is a KW_LANE_CALL. */
 bool kw_request_uses_lane(const struct kw_request *req, struct kw_arg frame);

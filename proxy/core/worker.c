@@ -21,11 +21,13 @@ KW_NOINLINE void kw_worker_read_clock(struct kw_worker *worker) {
     clock->now_valid = true;
 }
 
-struct kw_chunk *kw_worker_read_chunk(struct kw_worker *worker) {
-    if (worker->rbuf && worker->rbuf->refs == 1) return worker->rbuf;
-    if (worker->rbuf) kw_chunk_unref(worker->rbuf);
-    worker->rbuf = kw_chunk_new_try(worker->pool, READ_CHUNK);
-    return worker->rbuf;
+char *kw_worker_read_buffer(struct kw_worker *worker, size_t *size) {
+    if (!worker->rbuf || worker->rbuf->refs > 1) {
+        if (worker->rbuf) kw_chunk_unref(worker->rbuf);
+        if (!(worker->rbuf = kw_chunk_new_try(worker->pool, READ_CHUNK))) return NULL;
+    }
+    *size = worker->rbuf->cap;
+    return worker->rbuf->data;
 }
 
 KW_INLINE bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc) {

@@ -181,8 +181,8 @@ static inline struct kw_node *kw_worker_owner(const struct kw_worker *worker, un
     return worker->routes.node_table[worker->routes.owner[slot]];
 }
 
-/* Returns an unshared chunk to read a socket into, or NULL if out of memory. */
-struct kw_chunk *kw_worker_read_chunk(struct kw_worker *worker);
+/* Makes worker->rbuf an unshared chunk to read a socket into. Returns its bytes, or NULL if out of memory. */
+char *kw_worker_read_buffer(struct kw_worker *worker, size_t *size);
 
 /* Grows worker->argv to hold `argc` arguments. Returns false if out of memory. */
 bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc);

@@ -172,13 +172,9 @@ static bool forwards_busy(struct kw_link *link, const struct kw_request *req, co
 
 /* Loads the script on the node and retries the request. Returns false if the proxy does not have the script. */
 static bool load_script(struct kw_link *link, struct kw_request *req) {
-    const char *sha1;
-    size_t len;
-    if (req->attempts >= LOADS_MAX || !(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST || req->wrapped_script) ||
-        !kw_script_digest(req, &sha1, &len)) {
-        return false;
-    }
-    if (!kw_script_send(link, sha1, len, req->logical_time)) return false;
+    if (req->attempts >= LOADS_MAX || !(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST || req->wrapped_script)) return false;
+    struct kw_arg sha1 = kw_request_arg(req, 1);
+    if (!sha1.data || !kw_script_send(link, sha1.data, sha1.len, req->logical_time)) return false;
     req->attempts++;
     kw_dispatch_park(req, 0);
     return true;

@@ -84,9 +84,8 @@ static bool tag_cursor(struct kw_link *link, struct kw_request *req) {
     int used = 0;
     head[kw_outq_peek(&req->reply, head, sizeof(head) - 1)] = '\0';
     if (sscanf(head, "*2\r\n$%*u\r\n%llu\r\n%n", &next, &used) != 1 || used == 0) return true;
-    struct kw_arg cursor, frame = kw_frame_head(&req->frame);
-    bool found = kw_request_peek_arg(frame.data, frame.len, 2, &cursor);
-    uint64_t number = found ? kw_digits(cursor.data, cursor.data + cursor.len) : 0;
+    struct kw_arg cursor = kw_request_arg(req, 2);
+    uint64_t number = cursor.data ? kw_digits(cursor.data, cursor.data + cursor.len) : 0;
     uint64_t given = number == SIZE_MAX ? 0 : number >> NODE_BITS;
     if (given && given != tag_of(link)) {
         memset((char *)cursor.data, '0', cursor.len); /* the frame is writable, because it has been sent */

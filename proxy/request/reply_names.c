@@ -298,8 +298,7 @@ void kw_names_map_error(struct kw_worker *worker, struct kw_request *req) {
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
     if (kw_element_bytes(&req->reply) != before) return;
-    struct kw_arg head = kw_frame_head(&req->frame), script;
-    map_error(&pass, head.data && kw_request_peek_arg(head.data, head.len, 1, &script) ? script : (struct kw_arg){0});
+    map_error(&pass, kw_request_arg(req, 1));
     replace_reply(req, &pass, before);
 }
 

@@ -1,6 +1,7 @@
 /* Updates a worker's routing table and nodes from a topology or redirect, then retries the parked requests. */
 #include "proxy/request/routing_table.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -13,7 +14,8 @@ enum { OPEN_MARK_US = 3 * 1000 * 1000 };
 static const char replaced[] = "the node has failed and is being replaced";
 
 static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
-    kw_node_set_name(node, from->name);
+    node->alias[0] = '\0';
+    if (from->name[0]) snprintf(node->alias, sizeof(node->alias), "%s:%u", from->name, node->port);
     if (node->serves_slots) {
         node->successor = NULL;
         node->redirected_us = 0;
@@ -142,10 +144,9 @@ void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topolog
         worker->routes.owner[slot] = owner;
     }
     if (moved) kw_features.slots_moved(worker);
-    worker->routes.home_slot = -1;
-    for (int slot = 0; slot < KW_SLOT_COUNT && worker->routes.home_slot < 0; slot++) {
-        if (worker->routes.owner[slot]) worker->routes.home_slot = slot;
-    }
+    int home = 0;
+    while (home < KW_SLOT_COUNT && !worker->routes.owner[home]) home++;
+    worker->routes.home_slot = home < KW_SLOT_COUNT ? home : -1;
     reset_open_slots(worker);
     worker->routes.seq++;
     kw_free(by_index);
@@ -170,7 +171,6 @@ void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *nod
 void kw_slots_open(struct kw_worker *worker, unsigned slot) {
     KW_ASSERT(slot < KW_SLOT_COUNT);
     worker->routes.open_until_us = kw_worker_now_us(worker) + OPEN_MARK_US;
-    if (kw_slots_is_open(worker, slot)) return;
     worker->routes.open_slots[slot / 64] |= 1ULL << (slot % 64);
     worker->routes.any_open = true;
 }

@@ -123,10 +123,7 @@ KW_INLINE size_t kw_session_output_bytes(const struct kw_session *session) {
 
 /* Returns the worker's shared buffer for the next read from a client. */
 static char *read_buffer(struct kw_stream *stream, size_t *size) {
-    struct kw_chunk *chunk = kw_worker_read_chunk(KW_CONTAINER_OF(stream, struct kw_session, stream)->worker);
-    if (!chunk) return NULL;
-    *size = chunk->cap;
-    return chunk->data;
+    return kw_worker_read_buffer(KW_CONTAINER_OF(stream, struct kw_session, stream)->worker, size);
 }
 
 /* Returns true if the connection closes after the last queued command, so later input is ignored. */

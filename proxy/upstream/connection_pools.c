@@ -30,18 +30,9 @@ struct kw_node *kw_node_find(struct kw_worker *worker, const char *addr, size_t 
     struct kw_table_node *entry = kw_table_find(&worker->routes.nodes_by_addr, addr, len);
     if (entry) return KW_CONTAINER_OF(entry, struct kw_node, entry);
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        if (node->alias && strlen(node->alias) == len && memcmp(node->alias, addr, len) == 0) return node;
+        if (node->alias[0] && kw_arg_equals((struct kw_arg){addr, len}, node->alias)) return node;
     }
     return NULL;
-}
-
-void kw_node_set_name(struct kw_node *node, const char *name) {
-    kw_free(node->alias);
-    node->alias = NULL;
-    if (name[0] == '\0') return;
-    char alias[300];
-    snprintf(alias, sizeof(alias), "%s:%u", name, node->port);
-    node->alias = kw_strdup(alias);
 }
 
 /* Gives the node the lowest free row of the worker's table. Row 0 is never used. */
@@ -149,7 +140,6 @@ void kw_node_sweep(struct kw_worker *worker) {
         kw_str_deinit(&node->functions.largest_dump);
         kw_free(node->host);
         kw_free(node->addr);
-        kw_free(node->alias);
         kw_free(node);
     }
 }
@@ -353,18 +343,27 @@ void kw_upstream_remove_link(struct kw_link *link) {
     if (link->next) link->next->prev = link->prev;
 }
 
-static bool is_expired(const struct kw_link *link, uint64_t now_us) {
+/* Returns NULL if the link stays open. */
+static const char *reason_to_close(const struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     bool is_surplus = link->borrower
                           ? link != LIST_FIRST(&link->node->lent[link->kind])
                           : link->node->idle_private_count > (link->stream.tls ? SPARE_LINKS_TLS : SPARE_LINKS);
     uint64_t since_us = link->borrower && is_idle(link) ? link->last_read_us : link->idle_since_us;
-    return since_us && now_us - since_us > (is_surplus ? SURPLUS_IDLE_US : SPARE_IDLE_US);
+    if (since_us && now_us - since_us > (is_surplus ? SURPLUS_IDLE_US : SPARE_IDLE_US)) return "idle";
+    if (link->retiring && !link->head) return "no longer needed";
+    if (link->kind != KW_LINK_PRIVATE || !link->streaming) return NULL;
+    /* During an upload, the node must reply to the probe and then keep reading. */
+    bool is_silent = link->head && link->head->flags & KW_REQF_INTERNAL && now_us - link->head->sent_us > timeout_us;
+    bool is_stuck = link->blocked_since_us && now_us - link->blocked_since_us > timeout_us;
+    return is_silent || is_stuck ? "the node stopped reading" : NULL;
 }
 
 static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     if (!kw_link_has_connected(link)) {
-        bool late = now_us >= link->connect_deadline_us && !kw_handshakes_is_progressing(link, now_us);
-        if (late) kw_link_close(link, "connect timed out");
+        /* A queued link waits for its turn. With TLS, the node must keep completing handshakes. */
+        bool may_wait = link->state == KW_LINK_QUEUED &&
+                        (!kw_tls_enabled_for(KW_TLS_NODES) || now_us < link->node->handshakes.grace_until_us);
+        if (now_us >= link->connect_deadline_us && !may_wait) kw_link_close(link, "connect timed out");
         return;
     }
     if (link->state == KW_LINK_LOGGING_IN) kw_login_tick(link);
@@ -374,23 +373,10 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
         link->retiring = true;
         add_link(link->node, link->kind); /* immediately, to update the restricted user's password on the node */
     }
-    if (is_expired(link, now_us)) {
-        kw_link_close(link, "idle");
+    const char *why = reason_to_close(link, now_us, timeout_us);
+    if (why) {
+        kw_link_close(link, why);
         return;
-    }
-    if (link->retiring && !link->head) {
-        kw_link_close(link, "no longer needed");
-        return;
-    }
-    if (link->kind == KW_LINK_PRIVATE && link->streaming) {
-        /* During an upload, the node must reply to the probe and then keep reading. */
-        bool probe_timed_out =
-            link->head && (link->head->flags & KW_REQF_INTERNAL) && now_us - link->head->sent_us > timeout_us;
-        bool stuck = link->blocked_since_us && now_us - link->blocked_since_us > timeout_us;
-        if (probe_timed_out || stuck) {
-            kw_link_close(link, "the node stopped reading");
-            return;
-        }
     }
     kw_long_scripts_check_link(link, now_us);
     kw_internal_resend_setup(link);

@@ -99,11 +99,6 @@ static struct kw_link *release_permit(struct kw_link *link) {
     return next;
 }
 
-bool kw_handshakes_is_progressing(const struct kw_link *link, uint64_t now_us) {
-    if (link->state != KW_LINK_QUEUED) return false;
-    return !kw_tls_enabled_for(KW_TLS_NODES) || now_us < link->node->handshakes.grace_until_us;
-}
-
 /* ---- Connecting and closing */
 
 static void note_failure(struct kw_node *node, const char *why) {
@@ -204,10 +199,7 @@ void kw_link_logged_in(struct kw_link *link) {
 }
 
 static char *read_buffer(struct kw_stream *stream, size_t *size) {
-    struct kw_chunk *chunk = kw_worker_read_chunk(KW_CONTAINER_OF(stream, struct kw_link, stream)->worker);
-    if (!chunk) return NULL;
-    *size = chunk->cap;
-    return chunk->data;
+    return kw_worker_read_buffer(KW_CONTAINER_OF(stream, struct kw_link, stream)->worker, size);
 }
 
 static void on_end(struct kw_stream *stream, int err) {
@@ -257,13 +249,9 @@ static void on_connected(struct kw_stream *stream) {
     link->node->failures = 0;
     link->node->last_error[0] = '\0';
     link->node->memory.last_good = kw_stream_peer(&link->stream); /* fallback if name resolution fails later */
-    int err = link->login ? kw_login_start(link) : 0;
+    if (link->login) kw_login_start(link);
     if (!link->login || link->stream.tls) start_next_handshake(link); /* TLS alone paces the logins enough */
-    if (err) {
-        kw_link_close(link, uv_strerror(err));
-    } else if (link->out.bytes) {
-        kw_link_mark_dirty(link);
-    }
+    if (link->out.bytes) kw_link_mark_dirty(link);
 }
 
 static const struct kw_stream_ops stream_user = {read_buffer, on_read, on_end, on_flushed, on_closed, on_connected};
@@ -599,10 +587,8 @@ KW_INLINE int kw_link_send(struct kw_link *link, struct kw_request *req, const c
 int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off, size_t len) {
     KW_ASSERT(link->kind == KW_LINK_PRIVATE);
     int err = kw_outq_add_try(&link->out, link->worker->pool, chunk, off, len);
-    if (err) return err;
-    link->enqueued += len;
-    kw_link_mark_dirty(link);
-    return 0;
+    if (!err) link->enqueued += len;
+    return err;
 }
 
 static bool only_one_client(const struct kw_link *link) {
@@ -631,12 +617,9 @@ void kw_link_check_pause(struct kw_link *link) {
     if (pause == link->paused) return;
     link->paused = pause;
     link->worker->routes.seq++;
-    if (pause) {
-        kw_stream_read(&link->stream, false);
-    } else if (!kw_link_is_closing(link)) {
-        link->resumed_us = kw_worker_now_us(link->worker);
-        kw_stream_read(&link->stream, true);
-    }
+    if (kw_link_is_closing(link)) return;
+    if (!pause) link->resumed_us = kw_worker_now_us(link->worker);
+    kw_stream_read(&link->stream, !pause);
 }
 
 const struct kw_request *kw_link_first_work(const struct kw_link *link) {

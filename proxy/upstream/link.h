@@ -27,10 +27,6 @@ static inline bool kw_link_is_dedicated(const struct kw_link *link) {
 /* Returns false if a dedicated link would take a descriptor that shared links need, and then sets node->last_error. */
 bool kw_upstream_has_spare_fd(struct kw_node *node);
 
-/* Returns true if the link is queued. With TLS, the node must also have completed a handshake within connect-timeout.
- */
-bool kw_handshakes_is_progressing(const struct kw_link *link, uint64_t now_us);
-
 /* Removes the link from all of its node's lists. */
 void kw_upstream_remove_link(struct kw_link *link);
 

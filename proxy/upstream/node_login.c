@@ -75,15 +75,23 @@ static void add_auth(struct kw_str *text, const char *user, const char *password
     kw_str_resp_text(text, password);
 }
 
+/* Sends `text`, then erases and frees it. So few bytes always fit a new connection's socket buffer. */
+static void send_steps(struct kw_link *link, unsigned steps, struct kw_str *text) {
+    link->login->awaited = steps;
+    int err = kw_stream_write_now(&link->stream, text->data, text->len);
+    explicit_bzero(text->data, text->len);
+    kw_str_deinit(text);
+    if (err) kw_link_close(link, uv_strerror(err));
+}
+
 static void finish(struct kw_link *link) {
-    static const char info[] = "*2\r\n$4\r\nINFO\r\n$7\r\nclients\r\n";
+    struct kw_str text = {0};
     if (!kw_link_is_dedicated(link)) {
         kw_link_logged_in(link);
         return;
     }
-    link->login->awaited = CHECK_ROOM;
-    int err = kw_stream_write_now(&link->stream, info, sizeof(info) - 1);
-    if (err) kw_link_close(link, uv_strerror(err));
+    kw_resp_command(&text, "INFO clients");
+    send_steps(link, CHECK_ROOM, &text);
 }
 
 /* ---- Connection limits */
@@ -151,52 +159,34 @@ static void on_info_line(struct kw_link *link, const char *line) {
 
 /* ---- Authentication */
 
-/* Sends `text`, then erases and frees it. So few bytes always fit a new connection's socket buffer. */
-static int send_secret(struct kw_link *link, struct kw_str *text) {
-    int err = kw_stream_write_now(&link->stream, text->data, text->len);
-    explicit_bzero(text->data, text->len);
-    kw_str_deinit(text);
-    return err;
-}
-
-static int send_client_auth(struct kw_link *link) {
+static void send_client_auth(struct kw_link *link) {
     const struct kw_limits *limits = limits_of(link);
     struct kw_str text = {0};
     add_auth(&text, limits->client_username, limits->cluster_password);
-    link->login->awaited = AUTH_CLIENT;
-    return send_secret(link, &text);
+    send_steps(link, AUTH_CLIENT, &text);
 }
 
-int kw_login_start(struct kw_link *link) {
+void kw_login_start(struct kw_link *link) {
     KW_ASSERT(link->state == KW_LINK_LOGGING_IN);
     const struct kw_limits *limits = limits_of(link);
     struct kw_login *login = link->login;
-    struct kw_str text = {0};
     bool restricted = wants_client_user(link);
     bool known = restricted && link->node->client_user == KW_CLIENT_USER_CREATED;
-    login->awaited = 0;
     login->retry_us = 0;
     login->create_sent = restricted && !known;
     login->cause[0] = '\0';
-    if (known) return send_client_auth(link);
-    if (limits->cluster_password[0]) {
-        add_auth(&text, limits->cluster_username, limits->cluster_password);
-        login->awaited |= AUTH_ADMIN;
-    }
-    if (login->create_sent) {
-        kw_client_user_append_setuser(&text, limits->client_username, limits->cluster_password);
-        login->awaited |= CREATE_USER;
-    }
-    if (!login->awaited) {
+    unsigned steps = (limits->cluster_password[0] ? AUTH_ADMIN : 0U) | (login->create_sent ? CREATE_USER : 0U);
+    if (known) {
+        send_client_auth(link);
+    } else if (steps) {
+        struct kw_str text = {0};
+        if (steps & AUTH_ADMIN) add_auth(&text, limits->cluster_username, limits->cluster_password);
+        if (steps & CREATE_USER)
+            kw_client_user_append_setuser(&text, limits->client_username, limits->cluster_password);
+        send_steps(link, steps, &text);
+    } else {
         finish(link);
-        return 0;
     }
-    return send_secret(link, &text);
-}
-
-static void restart_login(struct kw_link *link) {
-    int err = kw_login_start(link);
-    if (err) kw_link_close(link, uv_strerror(err));
 }
 
 /* Logged once for all nodes and workers, until the credentials change. */
@@ -242,7 +232,7 @@ static void on_client_auth_failed(struct kw_link *link) {
     struct kw_node *node = link->node;
     if (!login->create_sent) {
         node->client_user = KW_CLIENT_USER_UNKNOWN;
-        restart_login(link);
+        kw_login_start(link);
     } else if (strncmp(login->cause, "BUSY ", 5) == 0 || strncmp(login->cause, "LOADING ", 8) == 0) {
         defer_login(link);
     } else if (strncmp(login->cause, "NOAUTH ", 7) == 0) {
@@ -252,7 +242,7 @@ static void on_client_auth_failed(struct kw_link *link) {
         node->client_user = KW_CLIENT_USER_DENIED;
         finish(link);
     } else if (++login->tries < TRIES_MAX) {
-        restart_login(link); /* the user was just deleted or its password changed */
+        kw_login_start(link); /* the user was just deleted or its password changed */
     } else {
         kw_link_close(link, "the node rejected the login of 'cluster-client-username'");
     }
@@ -274,13 +264,11 @@ static void on_reply(struct kw_link *link, char *line) {
         return;
     }
     if (login->awaited) return;
-    int err = 0;
     if (step != AUTH_CLIENT && login->create_sent) {
-        err = send_client_auth(link);
+        send_client_auth(link);
     } else {
         finish(link);
     }
-    if (err) kw_link_close(link, uv_strerror(err));
 }
 
 void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len) {
@@ -307,5 +295,5 @@ void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len) {
 
 void kw_login_tick(struct kw_link *link) {
     KW_ASSERT(link->state == KW_LINK_LOGGING_IN);
-    if (link->login->retry_us && kw_worker_now_us(link->worker) >= link->login->retry_us) restart_login(link);
+    if (link->login->retry_us && kw_worker_now_us(link->worker) >= link->login->retry_us) kw_login_start(link);
 }

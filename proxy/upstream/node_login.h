@@ -36,8 +36,8 @@ bool kw_login_is_refused(struct kw_link *link, const char *bytes, size_t len);
 /* Sets link->login for a new link, unless it needs no login. Free it with kw_free(). */
 void kw_login_new(struct kw_link *link);
 
-/* Starts the login on a connected link. Returns 0 or a libuv error. */
-int kw_login_start(struct kw_link *link);
+/* Starts the login on a connected link. A failure closes the link. */
+void kw_login_start(struct kw_link *link);
 /* Processes the node's replies while link->login is set. */
 void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len);
 /* Retries a login that a busy node deferred. Call it about ten times per second. */

@@ -143,28 +143,22 @@ static int send_check(struct kw_link *link, uint64_t now_us) {
     return err ? err : kw_link_send_command(link, &status, "INFO replication");
 }
 
-static int start_check(struct kw_link *link, uint64_t now_us) {
-    struct kw_confirm *confirm = &link->confirm;
-    KW_ASSERT(!confirm->sent_us);
-    int err = kw_key_locks_clear_blocking(link);
-    if (!err) err = send_check(link, now_us);
-    if (err) return err;
-    confirm->wanted = confirm->due;
-    confirm->due = 0;
-    confirm->due_us = 0;
-    confirm->sent_us = now_us;
-    confirm->sent_end = link->enqueued;
-    return 0;
-}
-
 bool kw_confirm_flush(struct kw_link *link) {
     KW_ASSERT(link->state == KW_LINK_READY);
     struct kw_confirm *confirm = &link->confirm;
     KW_ASSERT(confirm->due_us || confirm->sent_us);
     if (confirm->sent_us) return kw_link_sent_offset(link) < confirm->sent_end;
-    if (start_check(link, kw_worker_now_us(link->worker)) == 0) return true;
-    kw_link_close(link, "out of memory");
-    return false;
+    uint64_t now_us = kw_worker_now_us(link->worker);
+    if (kw_key_locks_clear_blocking(link) || send_check(link, now_us)) {
+        kw_link_close(link, "out of memory");
+        return false;
+    }
+    confirm->wanted = confirm->due;
+    confirm->due = 0;
+    confirm->due_us = 0;
+    confirm->sent_us = now_us;
+    confirm->sent_end = link->enqueued;
+    return true;
 }
 
 bool kw_confirm_is_stuck(struct kw_link *link, unsigned replicas) {

@@ -23,9 +23,6 @@ void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const
 /* Sends SCRIPT LOAD for a digest. Returns false if it was unknown at `logical_time` (scripts.h) or memory ran out. */
 bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time);
 
-/* Borrows the digest from the request's frame. Returns false if the frame has none. */
-bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len);
-
 /* ---- Random seeds (script_seed.c) */
 
 /* Call before queuing a client's script on the link. `sets_seed` is true if the script may call math.randomseed. */

@@ -49,14 +49,6 @@ static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t 
     entry->used = now;
 }
 
-bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len) {
-    struct kw_arg arg, head = kw_frame_head(&req->frame);
-    if (!head.data || !kw_request_peek_arg(head.data, head.len, 1, &arg)) return false;
-    *sha1 = arg.data;
-    *len = arg.len;
-    return true;
-}
-
 struct calls {
     struct kw_link *link;
     uint32_t logical_time;

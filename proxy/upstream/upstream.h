@@ -67,7 +67,7 @@ struct kw_handshakes {
 
 enum { KW_RTT_KEPT = 4 };
 
-/* Round-trip times, for `read-from nearest`: see request/choose_node_and_link.c. */
+/* Round-trip times, for `read-from nearest`: see request/replica_reads.c. */
 struct kw_rtt {
     uint32_t us[KW_RTT_KEPT]; /* recent samples; 0: none */
     unsigned next;
@@ -82,7 +82,6 @@ struct kw_node {
     unsigned port;
     uint16_t index;                                            /* in worker->routes.node_table */
     char *addr;                                                /* owned; host:port */
-    char *alias;                                               /* owned; name:port in redirects, or NULL */
     struct kw_link *links[KW_LINK_SHARED_KINDS][KW_LINKS_MAX]; /* owned; by kind, packed */
     unsigned link_count[KW_LINK_SHARED_KINDS];
     LIST_HEAD(, kw_link) lent[KW_LINK_SHARED_KINDS]; /* owned; by kind; see kw_link_borrow() */
@@ -120,6 +119,7 @@ struct kw_node {
     struct kw_refusal refusal;
     struct kw_handshakes handshakes;
     struct kw_rtt rtt; /* for read-from nearest */
+    char alias[300];   /* name:port in redirects, or "" */
     char last_error[96];
     struct kw_node_errors errors; /* not logged yet */
     struct kw_histogram times;    /* from send to reply, excluding blocking commands */
@@ -186,8 +186,8 @@ struct kw_link {
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
     uint32_t run;                      /* identifies the node's process; 0: unknown. See node_history.h */
     uint32_t identity;                 /* the start of the ID of the node that has the address; 0: unknown */
-    uint64_t families_serial; /* a replica has at least these key families; see request/choose_node_and_link.c */
-    uint64_t families_asked;  /* the serial that is being checked, or 0 */
+    uint64_t families_serial;          /* a replica has at least these key families; see request/replica_reads.c */
+    uint64_t families_asked;           /* the serial that is being checked, or 0 */
     uint64_t connect_deadline_us;
     TAILQ_ENTRY(kw_link) queued_entry; /* in node->handshakes.waiting while it is QUEUED */
     uint64_t last_read_us;
@@ -245,8 +245,6 @@ extern const struct kw_link_user kw_link_user;
 /* Finds or creates the node. */
 struct kw_node *kw_node_get(struct kw_worker *worker, const char *host, unsigned port);
 struct kw_node *kw_node_find(struct kw_worker *worker, const char *addr, size_t len);
-/* Sets the host name that the node announces, or "" for none. */
-void kw_node_set_name(struct kw_node *node, const char *name);
 /* Returns true for a primary that owns slots, or that is importing its first one. */
 bool kw_node_may_have_keys(const struct kw_node *node);
 /* Returns false if the node is down, replies BUSY, or has owed a reply for KW_UNRESPONSIVE_US. */
@@ -299,7 +297,7 @@ int kw_link_send_asking(struct kw_link *link, const struct kw_request *req);
 int kw_link_send_untracked(struct kw_link *link, const char *bytes, size_t len);
 /* Puts a streamed request in flight. Its bytes follow through kw_link_send_bytes(). */
 void kw_link_await(struct kw_link *link, struct kw_request *req);
-/* Queues more bytes of a streamed request. */
+/* Queues more bytes of a streamed request. The caller marks the link as dirty. */
 int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off, size_t len);
 
 /* Returns how long the node has sent nothing while a reply is due. A request must be in flight. */
