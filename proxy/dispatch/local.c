@@ -24,13 +24,12 @@ void kw_command_run(const struct kw_call *call) {
     kw_features.handlers[serving->handler](&local);
     if (!out.len) {
         kw_slowlog_attach_call(&session->pipeline, previous, call->argv, call->argc);
-    } else if (timed) {
-        kw_slowlog_observe_call(&session->pipeline, cmd, call->argv, call->argc, (uv_hrtime() - start_ns) / 1000,
-                                out.data[0] == '-');
-    }
-    if (out.len) {
-        kw_stats_command(&worker->stats, cmd, 0, out.data[0] == '-');
-        if (out.data[0] == '-') kw_stats_error(&worker->stats, out.data, out.len);
+    } else {
+        bool failed = out.data[0] == '-';
+        uint64_t total_us = timed ? (uv_hrtime() - start_ns) / 1000 : 0;
+        if (timed) kw_slowlog_observe_call(&session->pipeline, cmd, call->argv, call->argc, total_us, failed);
+        kw_stats_command(&worker->stats, cmd, 0, failed);
+        if (failed) kw_stats_error(&worker->stats, out.data, out.len);
         kw_command_send_reply(session, &out);
     }
     if (serving->when == KW_WHEN_ALONE && session->pipeline.queue_head) session->pipeline.wait_idle = true;

@@ -50,8 +50,8 @@ static KW_INLINE bool kw_names_may_be_reserved(const struct kw_command *cmd, con
 }
 
 /* Returns true and writes `error` if the command uses a reserved key name. */
-static inline bool kw_names_reserved(const struct kw_session *session, const struct kw_command *cmd,
-                                     const struct kw_arg *argv, size_t argc, const struct kw_plan *plan,
-                                     struct kw_str *error) {
+static KW_INLINE bool kw_names_reserved(const struct kw_session *session, const struct kw_command *cmd,
+                                        const struct kw_arg *argv, size_t argc, const struct kw_plan *plan,
+                                        struct kw_str *error) {
     return kw_names_may_be_reserved(cmd, argv, plan) && kw_names_reserved_slow(session, cmd, argv, argc, plan, error);
 }

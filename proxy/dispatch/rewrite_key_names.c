@@ -175,9 +175,7 @@ void kw_mapping_put_arg(const struct kw_mapping *mapping, size_t at, struct kw_s
     unsigned nth = 0;
     for (size_t i = 0; i < at; i++) nth += mapping->frame->parse->args[i].big;
     kw_str_printf(text, "$%zu\r\n", arg->len);
-    for (const struct kw_seg *seg = mapping->frame->bigs[nth].data.head; seg; seg = seg->next) {
-        kw_str_append(text, seg->chunk->data + seg->off, seg->len);
-    }
+    kw_outq_append_to(&mapping->frame->bigs[nth].data, 0, text);
     kw_str_append(text, "\r\n", 2);
 }
 
@@ -340,19 +338,7 @@ static bool map_queued_flush(struct kw_mapping *mapping) {
     return rewrite_as_script(mapping, kw_db_script_find(mapping->cmd), NULL, false);
 }
 
-/*
- * Maps a database-wide command. A distributed database needs no script: like database 0, it is queried on every shard.
- */
-static bool map_database_command(struct kw_mapping *mapping) {
-    if (mapping->ns->spread) return true;
-    return rewrite_as_script(mapping, kw_db_script_find(mapping->cmd), NULL, true);
-}
-
 /* ---- Dispatch */
-
-static bool pass(struct kw_mapping *mapping KW_UNUSED) {
-    return true;
-}
 
 static bool reject(struct kw_mapping *mapping) {
     if (mapping->cmd->serving->how == KW_SERVE_REJECTED) return true; /* the planner reports the error */
@@ -361,30 +347,26 @@ static bool reject(struct kw_mapping *mapping) {
     return false;
 }
 
-static bool map_script(struct kw_mapping *mapping) {
-    return kw_features.map_script(mapping);
-}
-
-static bool (*const mappers[])(struct kw_mapping *mapping) = {
-    [KW_NAMES_UNKNOWN] = reject,
-    [KW_NAMES_NONE] = pass,
-    [KW_NAMES_KEYS] = kw_map_keys,
-    [KW_NAMES_FIRST] = kw_map_keys,
-    [KW_NAMES_STREAMS] = kw_map_keys,
-    [KW_NAMES_TRANSACTION] = pass,
-    [KW_NAMES_SCRIPT] = map_script,
-    [KW_NAMES_FUNCTION] = map_script,
-    [KW_NAMES_PREFIXES] = map_prefixes,
-    [KW_NAMES_SORT] = map_sort,
-    [KW_NAMES_COPY] = map_copy,
-    [KW_NAMES_SELECT] = pass,
-    [KW_NAMES_DATABASE] = map_database_command,
-    [KW_NAMES_FENCED] = pass,
-};
-
 bool kw_map_by_rule(struct kw_mapping *mapping) {
     if (mapping->session->transaction && strcmp(mapping->cmd->name, "flushdb") == 0) return map_queued_flush(mapping);
-    return mappers[kw_name_rule(mapping->cmd)](mapping);
+    switch (kw_name_rule(mapping->cmd)) {
+    case KW_NAMES_NONE:
+    case KW_NAMES_TRANSACTION:
+    case KW_NAMES_SELECT:
+    case KW_NAMES_FENCED: return true;
+    case KW_NAMES_KEYS:
+    case KW_NAMES_FIRST:
+    case KW_NAMES_STREAMS: return kw_map_keys(mapping);
+    case KW_NAMES_SCRIPT:
+    case KW_NAMES_FUNCTION: return kw_features.map_script(mapping);
+    case KW_NAMES_PREFIXES: return map_prefixes(mapping);
+    case KW_NAMES_SORT: return map_sort(mapping);
+    case KW_NAMES_COPY: return map_copy(mapping);
+    case KW_NAMES_DATABASE:
+        /* A distributed database needs no script: like database 0, it is queried on every shard. */
+        return mapping->ns->spread || rewrite_as_script(mapping, kw_db_script_find(mapping->cmd), NULL, true);
+    default: return reject(mapping);
+    }
 }
 
 bool kw_mapped_command_init(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error) {

@@ -62,9 +62,7 @@ KW_INLINE struct kw_request *kw_command_enqueue(struct kw_session *session, cons
 /* Takes the request's bytes by reference, with large arguments in their places. */
 static int take_frame(struct kw_worker *worker, struct kw_request *req, const struct kw_frame_source *frame) {
     if (frame->big_count == 0) {
-        req->frame.chunk = kw_chunk_ref(frame->chunk);
-        req->frame.off = frame->off;
-        req->frame.len = frame->len;
+        req->frame = (struct kw_frame){.chunk = kw_chunk_ref(frame->chunk), .off = frame->off, .len = frame->len};
         return 0;
     }
     size_t done = 0;
@@ -153,11 +151,8 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
         bytes = worker->scratch.data;
         len = worker->scratch.len;
         if (len >= KW_REF_MIN) {
-            if (kw_request_copy_frame(worker, req, bytes, len)) {
-                fail_out_of_memory(session, req);
-                return;
-            }
-            bytes = NULL;
+            kw_command_send(session, req, &worker->scratch);
+            return;
         }
     } else if (KW_UNLIKELY(len >= KW_REF_MIN || frame->big_count > 0)) {
         if (take_frame(worker, req, frame)) {
@@ -170,11 +165,7 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
 }
 
 /* Makes a large argument contiguous, because it must be read. */
-static bool flatten(struct kw_worker *worker, const struct kw_frame_source *frame, uint32_t arg, struct kw_outq *keep) {
-    unsigned nth = 0;
-    for (uint32_t i = 0; i < arg; i++) nth += frame->parse->args[i].big;
-    KW_ASSERT(nth < frame->big_count);
-    struct kw_outq *data = &frame->bigs[nth].data;
+static bool flatten(struct kw_worker *worker, const struct kw_outq *data, uint32_t arg, struct kw_outq *keep) {
     struct kw_chunk *chunk = kw_chunk_new_try(worker->pool, data->bytes);
     if (!chunk) return false;
     chunk->len = kw_outq_peek(data, chunk->data, data->bytes);
@@ -205,9 +196,10 @@ static bool flatten_large_args(struct kw_session *session, const struct kw_comma
     bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
     all |= !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
     all |= session->worker->routes.channel_mode == KW_CHANNELS_SPREAD && cmd->serving->how == KW_SERVE_PUBLISH;
-    for (uint32_t i = 0; i < parse->argc_seen; i++) {
+    for (uint32_t i = 0, nth = 0; i < parse->argc_seen; nth += parse->args[i++].big) {
         if (!parse->args[i].big || (!all && !needs_contiguous(cmd, i, parse->argc_seen))) continue;
-        if (!flatten(session->worker, frame, i, keep)) return false;
+        KW_ASSERT(nth < frame->big_count);
+        if (!flatten(session->worker, &frame->bigs[nth].data, i, keep)) return false;
     }
     return true;
 }
@@ -265,39 +257,16 @@ static bool must_wait(struct kw_session *session, const struct kw_command *cmd, 
     return true;
 }
 
-/* Rejects a command for cluster clients if this client is not one. */
-static KW_NOINLINE bool rejects_cluster_command(struct kw_session *session, const struct kw_command *cmd) {
-    struct kw_str *error = &session->worker->scratch;
-    kw_str_clear(error);
-    if (!kw_cluster_rejects(session, cmd, error)) return false;
+/* Sends and frees the error. Returns true, because the command is done. */
+static KW_NOINLINE bool reject(struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
     kw_command_reject(session, cmd, error);
-    return true;
-}
-
-static KW_NOINLINE bool rejects_reserved_keys(struct kw_session *session, const struct kw_command *cmd,
-                                              const struct kw_plan *plan, size_t argc) {
-    struct kw_str error = {0};
-    if (!kw_names_reserved(session, cmd, session->worker->argv, argc, plan, &error)) return false;
-    kw_command_reject(session, cmd, &error);
-    kw_str_deinit(&error);
+    kw_str_deinit(error);
     return true;
 }
 
 static KW_NOINLINE bool rejects_reserved_key(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_str error = {0};
-    if (!kw_name_reserved(session, &session->worker->argv[1], &error)) return false;
-    kw_command_reject(session, cmd, &error);
-    kw_str_deinit(&error);
-    return true;
-}
-
-/* Rejects a command that adds connection state if the client is about to switch connections. */
-static KW_NOINLINE bool rejects_state(struct kw_session *session, const struct kw_command *cmd) {
-    struct kw_str *error = &session->worker->scratch;
-    kw_str_clear(error);
-    if (!kw_features.rejects_state(session, error)) return false;
-    kw_command_reject(session, cmd, error);
-    return true;
+    return kw_name_reserved(session, &session->worker->argv[1], &error) && reject(session, cmd, &error);
 }
 
 /* Moves the client to links of its own. Returns false if it must first wait for its requests on shared links. */
@@ -314,11 +283,7 @@ static KW_INLINE bool run_rewritten(struct kw_call *call,
                                     bool (*next)(struct kw_call *)) {
     struct kw_mapped_command mapped;
     struct kw_str error = {0};
-    if (!rewrite(call, &mapped, &error)) {
-        kw_command_reject(call->session, call->cmd, &error);
-        kw_str_deinit(&error);
-        return true;
-    }
+    if (!rewrite(call, &mapped, &error)) return reject(call->session, call->cmd, &error);
     struct kw_call rewritten = *call;
     rewritten.cmd = mapped.cmd;
     rewritten.frame = &mapped.frame;
@@ -336,6 +301,7 @@ KW_NOINLINE bool kw_command_run_named(struct kw_call *call) {
     size_t argc = call->argc;
     struct kw_worker *worker = session->worker;
     struct kw_plan plan;
+    struct kw_str error = {0};
     if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
         if (cmd->serving->handler == KW_HANDLER_fenced) return kw_features.run_fenced(call);
         update_script_cache(session, cmd, argc);
@@ -347,31 +313,31 @@ KW_NOINLINE bool kw_command_run_named(struct kw_call *call) {
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
     kw_hot_keys_observe(&worker->hot_keys, &plan, worker->argv);
     if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH)) {
-        if (rejects_state(session, cmd)) return true;
+        if (kw_features.rejects_state(session, &error)) return reject(session, cmd, &error);
         session->has_watched = true;
         if (kw_features.widens_watch(session, worker->argv, argc, &plan)) return kw_features.run_watch(call);
     }
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
-        if (KW_UNLIKELY(kw_names_may_be_reserved(cmd, worker->argv, &plan)) &&
-            rejects_reserved_keys(session, cmd, &plan, argc)) {
-            break;
-        }
+        if (kw_names_reserved(session, cmd, worker->argv, argc, &plan, &error)) return reject(session, cmd, &error);
         if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) && kw_features.may_leave_slot(call))
             return kw_features.run_leaving_slot(call, plan.slot);
-        if (KW_UNLIKELY(plan.serve == KW_SERVE_SLOT) && rejects_cluster_command(session, cmd)) break;
+        if (KW_UNLIKELY(plan.serve == KW_SERVE_SLOT) && kw_cluster_rejects(session, cmd, &error))
+            return reject(session, cmd, &error);
         forward(call, &plan);
         break;
     case KW_PLAN_SPLIT:
         if (plan.serve != KW_SERVE_SPLIT_SUM && kw_server_limits(worker->server)->mset_atomic) {
             return kw_features.run_unplannable(call, &plan);
         }
-        if (!rejects_reserved_keys(session, cmd, &plan, argc)) split(call, &plan);
+        if (kw_names_reserved(session, cmd, worker->argv, argc, &plan, &error)) return reject(session, cmd, &error);
+        split(call, &plan);
         break;
     case KW_PLAN_LOCAL:
         if (must_wait(session, cmd, plan.kind)) return false;
-        if (cmd->traits & KW_TRAIT_STATE && rejects_state(session, cmd)) break;
+        if (cmd->traits & KW_TRAIT_STATE && kw_features.rejects_state(session, &error))
+            return reject(session, cmd, &error);
         if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_non_atomic(session))
             return kw_features.run_exec_in_steps(call);
         kw_command_run(call);
@@ -556,25 +522,20 @@ static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
         if (!name->data || kw_namespace_database_of(name->data, name->len) || kw_namespace_is_reserved(*name))
             key = NULL;
     }
-    if (key && worker->serves_locks && kw_features.is_lock(session, cmd, worker->argv, argc_seen)) key = NULL;
-    struct kw_request *req = NULL;
-    if (key && key->len < KW_REF_MIN) {
-        session->pipeline.reply_skip = session->reply_skip_next;
-        session->reply_skip_next = false;
-        kw_command_begin(session, cmd);
-        req = kw_command_enqueue(session, cmd, slot);
-        if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
-        req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
-        session->pipeline.hold = true;
-        if (kw_request_copy_frame(worker, req, key->data, key->len)) {
-            fail_out_of_memory(session, req);
-            session->pipeline.hold = false;
-            kw_key_positions_deinit(&keys);
-            return true; /* an upload without a request is discarded; buffering it would produce a second reply */
-        }
-    }
     kw_key_positions_deinit(&keys);
-    if (!req) return false;
+    if (!key || key->len >= KW_REF_MIN) return false;
+    if (worker->serves_locks && kw_features.is_lock(session, cmd, worker->argv, argc_seen)) return false;
+    session->pipeline.reply_skip = session->reply_skip_next;
+    session->reply_skip_next = false;
+    kw_command_begin(session, cmd);
+    struct kw_request *req = kw_command_enqueue(session, cmd, slot);
+    if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
+    req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
+    if (kw_request_copy_frame(worker, req, key->data, key->len)) {
+        fail_out_of_memory(session, req);
+        return true; /* an upload without a request is discarded; buffering it would produce a second reply */
+    }
+    session->pipeline.hold = true;
     kw_session_charge(session, KW_QUOTA_REQUESTS, 1);
     intake->upload.request = req;
     if (KW_UNLIKELY(kw_alert_flags(worker->alert)) &&

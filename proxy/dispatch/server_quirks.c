@@ -67,14 +67,9 @@ void kw_script_wrap_encode(struct kw_str *out, const struct kw_command *cmd, con
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
     (void)kw_command_keys(cmd, argv, argc, &keys); /* planning has already found the keys */
-    char count[16];
-    snprintf(count, sizeof(count), "%u", keys.count);
-    kw_str_resp_array(out, 3 + keys.count + argc);
-    kw_str_resp_text(out, "EVAL");
-    kw_str_resp_text(out, kw_lua_wrappers_command);
-    kw_str_resp_text(out, count);
+    kw_resp_command_start(out, keys.count + argc, "EVAL %s %u", kw_lua_wrappers_command, keys.count);
     for (unsigned i = 0; i < keys.count; i++) kw_str_resp_bulk(out, argv[keys.pos[i]].data, argv[keys.pos[i]].len);
-    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(out, argv[i].data, argv[i].len);
+    kw_resp_args(out, argv, argc);
     kw_key_positions_deinit(&keys);
 }
 
