@@ -131,7 +131,7 @@ struct kw_server {
     _Atomic bool refresh_requested;    /* the main thread should poll the nodes soon */
     _Atomic unsigned redirected_slot;  /* 1 + a slot whose owner it should poll; 0: none */
     _Atomic uint32_t migration_id;     /* ID of the running slot migration; 0: none */
-    _Atomic bool stranded;             /* see kw_server_is_stranded */
+    _Atomic bool stranded;             /* no seed is a Redis node, so waiting for a topology is pointless */
     struct kw_mailbox mailbox;         /* of the main thread; never closed */
 };
 
@@ -145,11 +145,6 @@ struct kw_users *kw_server_users(struct kw_server *server);
 
 /* Schedules a topology refresh. Call it on a sign of change, such as a redirect or a lost link. */
 void kw_server_refresh_topology(struct kw_server *server);
-
-/* Returns true if no address in cluster-nodes is a Redis node, so waiting for a topology is pointless. */
-static inline bool kw_server_is_stranded(const struct kw_server *server) {
-    return atomic_load_explicit(&server->stranded, memory_order_relaxed);
-}
 
 /*
  * Returns true if a descriptor is free for another private link, or logs a warning. `open_fd` is any open descriptor.

@@ -56,9 +56,6 @@ void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_reques
                             size_t argc);
 /* Removes all entries and frees their memory. */
 void kw_slowlog_clear(struct kw_slowlog *log);
-size_t kw_slowlog_length(const struct kw_slowlog *log);
-/* Copies the newest `max` entries into `out`, newest first; returns how many. The caller deinits each. */
-size_t kw_slowlog_copy(const struct kw_slowlog *log, struct kw_slow_entry *out, size_t max);
 
 /* Writes the arguments as an array, truncated as in Redis. */
 void kw_slow_entry_print_args(struct kw_str *out, const struct kw_slow_entry *entry);

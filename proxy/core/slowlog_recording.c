@@ -71,10 +71,6 @@ void kw_slowlog_free(struct kw_slowlog *log) {
     kw_free(log);
 }
 
-size_t kw_slowlog_length(const struct kw_slowlog *log) {
-    return log->count;
-}
-
 static void grow(struct kw_slowlog *log) {
     size_t cap = log->cap ? log->cap * 2 : FIRST_CAP;
     struct kw_slow_entry *entries = kw_calloc(cap, sizeof(*entries));
@@ -351,17 +347,6 @@ void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_reques
     kw_str_deinit(&frame);
 }
 
-size_t kw_slowlog_copy(const struct kw_slowlog *log, struct kw_slow_entry *out, size_t max) {
-    size_t count = log->count < max ? log->count : max;
-    for (size_t i = 0; i < count; i++) {
-        const struct kw_slow_entry *entry = nth(log, log->count - 1 - i);
-        out[i] = *entry;
-        out[i].packed = (struct kw_str){0};
-        kw_str_append(&out[i].packed, entry->packed.data, entry->packed.len);
-    }
-    return count;
-}
-
 static void print_arg(struct kw_str *out, struct kw_arg arg) {
     if (arg.len <= ARG_BYTES_MAX) {
         kw_str_resp_bulk(out, arg.data, arg.len);
@@ -430,7 +415,12 @@ void kw_slow_list_add(struct kw_slow_list *list, const struct kw_slowlog *log, s
     size_t taken = log->count < limit ? log->count : limit;
     if (!taken) return;
     list->entries = kw_realloc(list->entries, (list->count + taken) * sizeof(*list->entries));
-    list->count += kw_slowlog_copy(log, list->entries + list->count, taken);
+    for (size_t i = log->count - taken; i < log->count; i++) {
+        struct kw_slow_entry *entry = nth(log, i), *copy = &list->entries[list->count++];
+        *copy = *entry;
+        copy->packed = (struct kw_str){0};
+        kw_str_append(&copy->packed, entry->packed.data, entry->packed.len);
+    }
     qsort(list->entries, list->count, sizeof(*list->entries), newest_first);
     while (list->count > limit) kw_slow_entry_deinit(&list->entries[--list->count]);
 }

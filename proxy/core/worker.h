@@ -102,11 +102,11 @@ struct kw_worker {
     struct kw_worker_thread *thread; /* owned by loop.c */
     struct kw_mailbox mailbox;
     struct kw_worker_clock clock;
-    struct kw_worker_drain *drain; /* owned; NULL unless it is closing clients; see drain/clients.h */
-    bool draining, stopping;       /* it exits after this drain; it is closing its handles */
-    unsigned async_count;          /* requests that it must complete before it exits; see request/async.h */
-    uint32_t abandoned;            /* blocked requests of disconnected clients; see request/blocking_cancel.h */
-    struct kw_requeue *requeues;   /* owned list; see request/undelivered_pops.h */
+    struct kw_worker_drain *drain;    /* owned; NULL unless it is closing clients; see drain/clients.h */
+    bool draining, stopping;          /* it exits after this drain; it is closing its handles */
+    unsigned async_count;             /* requests that it must complete before it exits; see request/async.h */
+    uint32_t abandoned;               /* blocked requests of disconnected clients; see request/blocking_cancel.h */
+    LIST_HEAD(, kw_requeue) requeues; /* owned; see request/undelivered_pops.c */
 
     /* Reading and planning commands. */
     struct kw_pool *pool;
@@ -186,8 +186,3 @@ char *kw_worker_read_buffer(struct kw_worker *worker, size_t *size);
 
 /* Grows worker->argv to hold `argc` arguments. Returns false if out of memory. */
 bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc);
-
-/* Ensures that the retry timer runs while requests are parked. */
-static inline void kw_worker_arm_retry(struct kw_worker *worker) {
-    worker->dispatch.retry_wanted = true;
-}

@@ -19,7 +19,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/blocking_cancel.h"
-#include "proxy/request/undelivered_pops.h"
 #include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/scheduler.h"
@@ -164,5 +163,5 @@ bool kw_drain_step(struct kw_worker *worker) {
     if (worker->async_count || kw_txn_scheduler_is_busy(worker)) return false;
     if (timed_out) log_lost_work(worker);
     bool lingers = worker->clients.lingerers && now_us < drain->linger_until_us;
-    return timed_out || (!worker->abandoned && !worker->requeues && !lingers);
+    return timed_out || (!worker->abandoned && LIST_EMPTY(&worker->requeues) && !lingers);
 }

@@ -42,7 +42,7 @@ static KW_NOINLINE void set_waiting(struct kw_pipeline *pipeline, bool on) {
         }
         worker->dispatch.waiting[worker->dispatch.waiting_count++] = pipeline;
         pipeline->waiting_index = worker->dispatch.waiting_count;
-        kw_worker_arm_retry(worker);
+        worker->dispatch.retry_wanted = true;
         return;
     }
     KW_ASSERT(worker->dispatch.waiting[pipeline->waiting_index - 1] == pipeline);

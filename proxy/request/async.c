@@ -15,11 +15,6 @@ struct walk {
     struct kw_request *req;
 };
 
-struct simple_job {
-    struct kw_job job;
-    kw_job_fn *run;
-};
-
 void kw_request_begin_async(struct kw_worker *worker, struct kw_request *req) {
     if (!(req->flags & KW_REQF_ASYNC)) worker->async_count++;
     req->flags |= KW_REQF_ASYNC;
@@ -137,15 +132,15 @@ void kw_job_publish(struct kw_job *job) {
 
 static void run_simple_job(struct kw_worker *worker KW_UNUSED, void *ctx) {
     struct kw_job *job = ctx;
-    ((struct simple_job *)ctx)->run(job->home->server, job->argv, job->argc, job->resp, &job->out);
+    job->run(job->home->server, job->argv, job->argc, job->resp, &job->out);
     kw_job_publish(job);
 }
 
 void kw_job_start(struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv, size_t argc,
                   kw_job_fn *run) {
-    struct simple_job *simple = kw_calloc(1, sizeof(*simple));
-    simple->run = run;
-    kw_job_submit(&simple->job, home, req, argv, argc, run_simple_job);
+    struct kw_job *job = kw_calloc(1, sizeof(*job));
+    job->run = run;
+    kw_job_submit(job, home, req, argv, argc, run_simple_job);
 }
 
 /* ---- Steps */

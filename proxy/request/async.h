@@ -38,6 +38,8 @@ void kw_request_withdraw_async(struct kw_worker *worker, struct kw_request *req)
 /* Makes `req` asynchronous and starts the visit that completes it. */
 void kw_visit_start(struct kw_worker *home, struct kw_request *req, const struct kw_visit *round);
 
+typedef void kw_job_fn(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out);
+
 struct kw_job {
     struct kw_worker *home;
     struct kw_request *req; /* borrowed; only `home` may use it */
@@ -45,6 +47,7 @@ struct kw_job {
     size_t argc;
     int resp;          /* the client's RESP version, 2 or 3 */
     struct kw_str out; /* owned; the reply */
+    kw_job_fn *run;    /* only for kw_job_start() */
     /* Optional. Runs on `home` at the end. It must complete `req`, which otherwise gets `out`. */
     void (*finish)(struct kw_job *job);
 };
@@ -61,7 +64,6 @@ void kw_job_return(struct kw_job *job);
 void kw_job_publish(struct kw_job *job);
 
 /* Submits a job that `run` finishes in one call, and publishes it. */
-typedef void kw_job_fn(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out);
 void kw_job_start(struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv, size_t argc,
                   kw_job_fn *run);
 

@@ -37,14 +37,25 @@ bool kw_unblock_all(const struct kw_request *req);
 
 /* Returns true if the request pops elements that can be requeued. */
 bool kw_abandoned_can_requeue(const struct kw_request *req);
-/*
- * Requeues the elements in req->reply. `ns` is the namespace of its key if that has the client's name by now, and
- * otherwise 0. The caller still owns the request.
- */
-void kw_abandoned_requeue(struct kw_worker *worker, const struct kw_request *req, unsigned ns);
 
 /* Handles the reply to an abandoned request by requeuing what it popped. The caller still owns the request. */
 void kw_abandoned_on_reply(struct kw_link *link, struct kw_request *req);
 
 /* Logs that an abandoned request's link, and possibly an element, was lost. The caller still owns the request. */
 void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const char *why);
+
+/* ---- undelivered_pops.c */
+
+/*
+ * Requeues the elements in req->reply. `ns` is the namespace of its key if that has the client's name by now, and
+ * otherwise 0. The caller still owns the request.
+ */
+void kw_abandoned_requeue(struct kw_worker *worker, const struct kw_request *req, unsigned ns);
+
+/* Retries the rejected commands. Call it about ten times per second. */
+void kw_requeue_tick(struct kw_worker *worker);
+/* Logs and drops the pending elements at shutdown. */
+void kw_requeue_abort_all(struct kw_worker *worker);
+
+/* Resends the commands whose backoff after a lock rejection has expired. Returns true if any are still waiting. */
+bool kw_requeue_retry(struct kw_worker *worker);

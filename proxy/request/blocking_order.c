@@ -95,7 +95,7 @@ void kw_blocked_order_leave(struct kw_request *req) {
     KW_ASSERT(length > 0);
     length--;
     for (const struct kw_blocked_place *next = place->younger; next && place->keys; next = next->younger) {
-        if (next->slot != place->slot || !(next->keys & place->keys)) continue;
+        if (!share_key(next, place)) continue;
         wake(next);
         if (!(place->keys & ~next->keys)) break; /* the rest wait for that one */
     }

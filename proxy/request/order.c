@@ -129,11 +129,8 @@ static bool share_key(const struct kw_request *a, const struct kw_request *b) {
     bool shared = !kw_request_keys_init(&first, a) || first.argc > COMPARED_ARGS_MAX;
     shared |= !kw_request_keys_init(&second, b) || second.argc > COMPARED_ARGS_MAX;
     for (unsigned i = 0; !shared && i < first.keys.count; i++) {
-        const struct kw_arg *x = &first.argv[first.keys.pos[i]];
-        for (unsigned k = 0; !shared && k < second.keys.count; k++) {
-            const struct kw_arg *y = &second.argv[second.keys.pos[k]];
-            shared = x->len == y->len && memcmp(x->data, y->data, x->len) == 0;
-        }
+        for (unsigned k = 0; !shared && k < second.keys.count; k++)
+            shared = kw_arg_same(first.argv[first.keys.pos[i]], second.argv[second.keys.pos[k]]);
     }
     kw_request_keys_deinit(&first);
     kw_request_keys_deinit(&second);

@@ -452,11 +452,9 @@ static struct kw_request *leave_placeholder(struct kw_link *link, struct kw_requ
     placeholder->flags = req->flags & KW_REQF_SCRIPT; /* the script keeps running; see connection_pools.c */
     placeholder->reply_type = req->reply_type;
     placeholder->skip = req->skip;
-    for (struct kw_request **at = &link->head; *at; at = &(*at)->link_next) {
-        if (*at != req) continue;
-        *at = placeholder;
-        break;
-    }
+    struct kw_request **at = &link->head;
+    while (*at != req) at = &(*at)->link_next;
+    *at = placeholder;
     if (link->tail == req) link->tail = placeholder;
     if (link->streaming == req) link->streaming = NULL;
     req->link_next = NULL;
@@ -522,15 +520,6 @@ static bool can_stop_scan(const struct kw_link *link, const struct kw_request *r
     return !(req->flags & KW_REQF_REPLYING) || now_us - link->last_read_us < timeout_us;
 }
 
-/*
- * Fails a request and closes its private link. The placeholder is installed first, so the request completes only once.
- */
-static void expire_exclusive(struct kw_link *link, struct kw_request *req) {
-    kw_upload_cancel(req);
-    bool keep_link = expire_inflight(link, req);
-    if (!keep_link && !kw_link_is_closing(link)) kw_link_abandon(link);
-}
-
 static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     /* Keep an abandoned request's link: a popped element can only be recovered through it. */
     if (link->tail->flags & KW_REQF_ABANDONED) return;
@@ -539,14 +528,15 @@ static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     for (struct kw_request *req = link->head; req; req = next) {
         next = req->link_next;
         if (!req->pipeline) continue;
-        bool late = is_overdue(link, req, now_us, timeout_us);
-        if (!late) {
+        if (!is_overdue(link, req, now_us, timeout_us)) {
             only_placeholders = false;
             if (can_stop_scan(link, req, now_us, timeout_us)) break;
             continue;
         }
         if (req->flags & KW_REQF_EXCLUSIVE) {
-            expire_exclusive(link, req);
+            kw_upload_cancel(req);
+            /* The placeholder is installed before the link closes, so the request completes only once. */
+            if (!expire_inflight(link, req) && !kw_link_is_closing(link)) kw_link_abandon(link);
             return;
         }
         expire_inflight(link, req);

@@ -23,7 +23,9 @@ struct pass {
     struct kw_worker *worker;
     const struct kw_namespace *ns;
     struct kw_outq *from, to;
-    bool failed; /* out of memory, or the reply has an unexpected form */
+    char *name;     /* owned; the last string from take_bulk(), and then `restored` */
+    char *restored; /* room for the client's form of that name */
+    bool failed;    /* out of memory, or the reply has an unexpected form */
 };
 
 void kw_names_mark(struct kw_request *req, unsigned ns) {
@@ -78,15 +80,12 @@ static long long move_header(struct pass *pass) {
 
 /* ---- Names */
 
-/*
- * Consumes the next bulk string into `small`, or into an allocation in *owned. Returns NULL data, and consumes nothing,
- * for any other element.
- */
-static struct kw_arg take_bulk(struct pass *pass, char *small, size_t size, char **owned) {
+/* Consumes the next bulk string, which is valid until the next call. Returns NULL data for any other element. */
+static struct kw_arg take_bulk(struct pass *pass) {
     size_t len = next_type(pass) == '$' ? kw_element_bytes(pass->from) : 0;
-    *owned = NULL;
     if (len == 0) return (struct kw_arg){NULL, 0};
-    char *text = len <= size ? small : (*owned = kw_malloc(len));
+    char *text = pass->name = kw_realloc(pass->name, 2 * len);
+    pass->restored = text + len;
     kw_outq_peek(pass->from, text, len);
     const char *line_end = memchr(text, '\n', len);
     size_t header = (size_t)(line_end - text) + 1;
@@ -96,24 +95,20 @@ static struct kw_arg take_bulk(struct pass *pass, char *small, size_t size, char
 }
 
 static void put_bulk(struct pass *pass, const struct kw_arg *bytes) {
-    struct kw_str text = {0};
-    kw_str_resp_bulk(&text, bytes->data, bytes->len);
-    put(pass, text.data, text.len);
-    kw_str_deinit(&text);
+    char header[KW_RESP_HEADER_MAX];
+    put(pass, header, kw_resp_header(header, '$', bytes->len));
+    if (bytes->len) put(pass, bytes->data, bytes->len);
+    put(pass, "\r\n", 2);
 }
 
 static void map_name(struct pass *pass) {
-    char small[512], *owned;
-    struct kw_arg stored = take_bulk(pass, small, sizeof(small), &owned);
+    struct kw_arg stored = take_bulk(pass);
     if (stored.data) {
-        char *buf = kw_malloc(stored.len + 1);
-        struct kw_arg name = kw_namespace_client_name(pass->ns, stored, buf);
+        struct kw_arg name = kw_namespace_client_name(pass->ns, stored, pass->restored);
         put_bulk(pass, &name);
-        kw_free(buf);
     } else {
         move_element(pass);
     }
-    kw_free(owned);
 }
 
 /* `script` is the command's first argument, if that is known. */
@@ -164,14 +159,12 @@ static void match_names(struct pass *pass, const struct kw_arg *pattern) {
     size_t left = 0;
     pass->to = (struct kw_outq){0};
     for (long long i = 0; i < count && !pass->failed; i++) {
-        char small[512], *owned;
-        struct kw_arg name = take_bulk(pass, small, sizeof(small), &owned);
+        struct kw_arg name = take_bulk(pass);
         if (name.data && kw_glob_match(pattern->data, pattern->len, name.data, name.len, false)) {
             put_bulk(pass, &name);
             left++;
         }
         if (!name.data) pass->failed = true;
-        kw_free(owned);
     }
     struct kw_outq names = pass->to;
     char header[KW_RESP_HEADER_MAX];
@@ -281,6 +274,7 @@ static void map_all(struct pass *pass, const struct kw_request *req) {
 static void replace_reply(struct kw_request *req, struct pass *pass, size_t before) {
     kw_outq_clear(&req->reply, pass->worker->pool);
     kw_outq_splice(&req->reply, &pass->to);
+    kw_free(pass->name);
     if (req->pipeline) req->pipeline->held_bytes += req->reply.bytes - before;
 }
 
@@ -344,13 +338,10 @@ static bool append_if_visible(struct pass *pass, const struct kw_arg *stored, co
         put_bulk(pass, stored);
         return true;
     }
-    char small[512];
-    char *buf = stored->len <= sizeof(small) ? small : kw_malloc(stored->len);
-    struct kw_arg name = kw_namespace_restore(pass->ns, stored->data, stored->len, buf);
+    struct kw_arg name = kw_namespace_restore(pass->ns, stored->data, stored->len, pass->restored);
     if (pattern && kw_arg_equals(*pattern, "*")) pattern = NULL; /* which also matches the empty name */
     bool shown = name.data && (!pattern || kw_glob_match(pattern->data, pattern->len, name.data, name.len, false));
     if (shown) put_bulk(pass, &name);
-    if (buf != small) kw_free(buf);
     return shown;
 }
 
@@ -364,14 +355,13 @@ size_t kw_names_filter_list(struct kw_worker *worker, struct kw_outq *names, siz
     struct pass pass = {.worker = worker, .ns = ns, .from = names};
     size_t left = 0;
     for (size_t i = 0; i < count && !pass.failed; i++) {
-        char small[512], *owned;
-        struct kw_arg name = take_bulk(&pass, small, sizeof(small), &owned);
+        struct kw_arg name = take_bulk(&pass);
         if (name.data) left += append_if_visible(&pass, &name, pattern);
         if (!name.data) move_element(&pass);
-        kw_free(owned);
     }
     kw_outq_clear(names, worker->pool);
     kw_outq_splice(names, &pass.to);
+    kw_free(pass.name);
     return left;
 }
 

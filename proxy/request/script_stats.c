@@ -27,17 +27,6 @@ static void log_slow_cross_slot(const struct kw_script *script, uint64_t us) {
         script->is_function ? "function" : "script", script->name, (unsigned long long)us / 1000);
 }
 
-/* Returns the script's first key as the client names it. Its data is NULL if there is no key or no frame. */
-static struct kw_arg first_key(const struct kw_request *req, char *buf, size_t size) {
-    struct kw_arg *argv, key = {NULL, 0};
-    if (kw_request_args(req, &argv) > 3 && argv[3].len <= size) {
-        key = kw_families_restore(kw_namespace_families(), argv[3].data, argv[3].len, buf);
-        if (key.data && key.data != buf) key.data = memcpy(buf, key.data, key.len);
-    }
-    kw_free(argv);
-    return key;
-}
-
 /* Checks the call against the time limit of its key family. */
 static void check_family_limit(struct kw_worker *worker, const struct kw_request *req, const struct kw_script *script,
                                uint64_t us) {
@@ -46,7 +35,9 @@ static void check_family_limit(struct kw_worker *worker, const struct kw_request
     char buf[512];
     int family;
     if (!strictest_ms || us < strictest_ms * 1000 || !worker->keyspace.family_uses || req->skip_total) return;
-    struct kw_arg key = first_key(req, buf, sizeof(buf));
+    struct kw_arg stored = kw_request_arg(req, 3); /* its first key */
+    if (!stored.data || stored.len > sizeof(buf)) return;
+    struct kw_arg key = kw_families_restore(families, stored.data, stored.len, buf);
     if (!key.data) return;
     kw_families_find(families, key.data, key.len, &family);
     if (family < 0 || (size_t)family >= worker->keyspace.family_uses->count) return;

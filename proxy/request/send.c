@@ -81,7 +81,7 @@ static KW_NOINLINE void fail_out_of_memory(struct kw_worker *worker, struct kw_r
 /* Sets an error that explains why no node was available in time. */
 static void reply_unavailable(struct kw_worker *worker, struct kw_request *req) {
     const struct kw_node *node = kw_request_node(worker, req);
-    if (!worker->topology && kw_server_is_stranded(worker->server)) {
+    if (!worker->topology && worker->server->stranded) {
         kw_request_reply_error(
             worker, req,
             "CLUSTERDOWN No address in 'cluster-nodes' is a Redis Cluster node. See the keyway-proxy log.");
@@ -491,7 +491,7 @@ void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which) 
 void kw_dispatch_expire(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
     uint64_t timeout_us = kw_request_timeout_us(worker);
-    bool stranded = !worker->topology && kw_server_is_stranded(worker->server);
+    bool stranded = !worker->topology && worker->server->stranded;
     for (uint32_t at = worker->dispatch.waiting_count; at > 0; at--) {
         if (at > worker->dispatch.waiting_count) continue;
         struct kw_request *next;

@@ -55,20 +55,17 @@ static const struct kw_link_owner watch_owner = {.lost = on_lost};
 
 /* Clears the client's WATCH state and returns its link, or NULL. */
 static struct kw_link *detach(struct kw_pipeline *pipeline) {
-    struct kw_link *link = kw_watch_link(pipeline);
-    if (link) {
-        link->owner = NULL;
-        link->owner_ref = NULL;
-    }
-    if (pipeline->cold) {
-        pipeline->cold->watch_link = NULL;
-        pipeline->cold->watch_slot = -1;
-        pipeline->cold->watch_lost = false;
-        kw_str_deinit(&pipeline->cold->watched);
-        struct kw_watch_set *set = pipeline->cold->watch_set;
-        pipeline->cold->watch_set = NULL;
-        kw_watch_set_free(set);
-    }
+    struct kw_pipeline_cold *cold = pipeline->cold;
+    if (!cold) return NULL;
+    struct kw_link *link = cold->watch_link;
+    struct kw_watch_set *set = cold->watch_set;
+    if (link) link->owner = NULL;
+    cold->watch_link = NULL;
+    cold->watch_set = NULL;
+    cold->watch_slot = -1;
+    cold->watch_lost = false;
+    kw_str_deinit(&cold->watched);
+    kw_watch_set_free(set);
     return link;
 }
 
@@ -82,7 +79,7 @@ struct kw_watch_set *kw_watch_widen(struct kw_pipeline *pipeline) {
 }
 
 struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline) {
-    if (!kw_watch_is_active(pipeline) && !kw_watch_spans_slots(pipeline)) return NULL;
+    if (!kw_watch_is_open(pipeline)) return NULL;
     struct kw_watch_set *set = kw_watch_widen(pipeline);
     pipeline->cold->watch_set = NULL;
     kw_watch_set_swap_names(set, &pipeline->cold->watched);

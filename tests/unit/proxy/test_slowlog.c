@@ -128,10 +128,27 @@ static void record(void) {
     kw_slowlog_observe(worker, req, SLOW_US);
 }
 
+/* Copies the newest `max` entries, newest first, and returns their number. The caller deinitializes each. */
+static size_t copy_entries(struct kw_slow_entry *out, size_t max) {
+    struct kw_slow_list list = {0};
+    kw_slow_list_add(&list, worker->slowlog, max);
+    for (size_t i = 0; i < list.count; i++) out[i] = list.entries[i];
+    kw_free(list.entries);
+    return list.count;
+}
+
+static size_t count_entries(void) {
+    struct kw_slow_list list = {0};
+    kw_slow_list_add(&list, worker->slowlog, SIZE_MAX);
+    size_t count = list.count;
+    kw_slow_list_deinit(&list);
+    return count;
+}
+
 /* Returns a copy of the newest entry. The caller deinitializes it. */
 static struct kw_slow_entry newest(void) {
-    struct kw_slow_entry entry;
-    assert_int_equal(kw_slowlog_copy(worker->slowlog, &entry, 1), 1);
+    struct kw_slow_entry entry = {0};
+    assert_int_equal(copy_entries(&entry, 1), 1);
     return entry;
 }
 
@@ -323,8 +340,8 @@ static void test_peer_address_is_cached(void **state KW_UNUSED) {
 static void assert_sizes(size_t newest_size, size_t oldest_size) {
     struct kw_slow_entry entries[256];
     size_t count = newest_size - oldest_size + 1;
-    assert_int_equal(kw_slowlog_length(worker->slowlog), count);
-    assert_int_equal(kw_slowlog_copy(worker->slowlog, entries, KW_ARRAY_LEN(entries)), count);
+    assert_int_equal(count_entries(), count);
+    assert_int_equal(copy_entries(entries, KW_ARRAY_LEN(entries)), count);
     for (size_t i = 0; i < count; i++) {
         struct kw_str got = {0}, want = {0};
         kw_str_append_text(&want, "*2\r\n$4\r\nMGET\r\n$");
@@ -365,9 +382,9 @@ static void test_keeps_newest_entries(void **state KW_UNUSED) {
     record_sizes(122, 122);
     assert_sizes(121, 120);
     kw_slowlog_clear(worker->slowlog);
-    assert_int_equal(kw_slowlog_length(worker->slowlog), 0);
+    assert_int_equal(count_entries(), 0);
     struct kw_slow_entry none;
-    assert_int_equal(kw_slowlog_copy(worker->slowlog, &none, 1), 0);
+    assert_int_equal(copy_entries(&none, 1), 0);
     limits.slowlog_max_len = 5;
     record_sizes(10, 20);
     assert_sizes(20, 16);
@@ -375,14 +392,14 @@ static void test_keeps_newest_entries(void **state KW_UNUSED) {
 
 static void test_logs_only_slow_commands(void **state KW_UNUSED) {
     kw_slowlog_observe(worker, req, SLOW_US - 1);
-    assert_int_equal(kw_slowlog_length(worker->slowlog), 0);
+    assert_int_equal(count_entries(), 0);
     req->flags = KW_REQF_UNBOUNDED;
     record();
-    assert_int_equal(kw_slowlog_length(worker->slowlog), 0);
+    assert_int_equal(count_entries(), 0);
     req->flags = 0;
     limits.slowlog_slower_us = -1;
     record();
-    assert_int_equal(kw_slowlog_length(worker->slowlog), 0);
+    assert_int_equal(count_entries(), 0);
     limits.slowlog_slower_us = SLOW_US;
     req->sent_us = NOW_US - 200;
     record();
