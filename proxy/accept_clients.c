@@ -237,21 +237,14 @@ void kw_listener_receive_pending(struct kw_listener *listener, struct kw_channel
     }
 }
 
-static void on_poll_closed(uv_handle_t *handle) {
-    struct kw_listener *listener = handle->data;
-    for (unsigned i = 0; i < listener->count; i++) {
-        if ((uv_handle_t *)&listener->polls[i] == handle) close(listener->fds[i]);
-    }
-}
-
 void kw_listener_close(struct kw_listener *listener) {
     if (listener->closed) return;
     listener->closed = true;
     kw_proxy_protocol_close(listener->proxy_protocol);
     if (listener->unix_socket[0]) kw_unix_socket_remove(listener->unix_socket);
     for (unsigned i = 0; i < listener->count; i++) {
-        uv_poll_stop(&listener->polls[i]);
-        uv_close((uv_handle_t *)&listener->polls[i], on_poll_closed);
+        uv_close((uv_handle_t *)&listener->polls[i], NULL);
+        close(listener->fds[i]);
     }
     uv_close((uv_handle_t *)&listener->pause, NULL);
 }

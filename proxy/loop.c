@@ -55,7 +55,6 @@ struct kw_worker_thread {
     uv_prepare_t before_poll;
     uv_check_t after_poll;
     uv_timer_t tick, retry;
-    bool retry_armed;
     uint64_t trim_due_us; /* when to release unused memory next */
     struct kw_migration_latency migration_latency;
 };
@@ -79,10 +78,7 @@ static inline bool has_work(const struct kw_worker *worker) {
 static void on_retry(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     kw_dispatch_run_passes(worker, KW_RUN_DUE);
-    if (!kw_requeue_retry(worker) && !worker->dispatch.waiting_count) {
-        uv_timer_stop(handle);
-        worker->thread->retry_armed = false;
-    }
+    if (!kw_requeue_retry(worker) && !worker->dispatch.waiting_count) uv_timer_stop(handle);
     /* Timers run before the loop polls, so these requests would otherwise wait for the next event. */
     if (has_work(worker)) finish_iteration(worker);
 }
@@ -100,8 +96,7 @@ static void finish_iteration(struct kw_worker *worker) {
         if (worker->links.recheck_paused) kw_upstream_recheck_paused(worker);
         if (!has_work(worker)) break;
     }
-    if (worker->dispatch.retry_wanted && !worker->thread->retry_armed) {
-        worker->thread->retry_armed = true;
+    if (worker->dispatch.retry_wanted && !uv_is_active((uv_handle_t *)&worker->thread->retry)) {
         uv_timer_start(&worker->thread->retry, on_retry, RETRY_MS, RETRY_MS);
     }
     worker->dispatch.retry_wanted = false;
@@ -129,7 +124,7 @@ static void begin_stop(struct kw_worker *worker) {
     uv_close((uv_handle_t *)&worker->thread->after_poll, NULL);
     uv_close((uv_handle_t *)&worker->thread->tick, NULL);
     uv_close((uv_handle_t *)&worker->thread->retry, NULL);
-    kw_pause_worker_close(worker);
+    uv_close((uv_handle_t *)&worker->unpause, NULL);
     uv_close((uv_handle_t *)&worker->mailbox.wakeup, NULL);
 }
 
@@ -138,14 +133,14 @@ static void on_tick(uv_timer_t *handle) {
     struct kw_session *next;
     uint32_t now_s = kw_worker_now_s(worker);
     size_t active = 0;
-    kw_evict_begin(worker);
+    struct kw_evict evict = {0};
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
         active += now_s - session->last_s <= 1;
         if (KW_UNLIKELY(session->cold && session->cold->leases)) kw_lock_tick(session);
-        kw_session_tick(session);
+        kw_session_tick(session, &evict);
     }
-    kw_evict_end(worker);
+    kw_evict_end(&evict, worker);
     kw_linger_tick(worker);
     kw_coalesce_tick(worker);
     kw_upstream_tick(worker);
@@ -234,17 +229,16 @@ int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned
     worker->routes.node_table = kw_calloc(INITIAL_NODE_TABLE_SIZE, sizeof(struct kw_node *));
     worker->users = kw_server_users(server);
     kw_request_parse_init(&worker->parse);
-    int err = uv_loop_init(&worker->loop);
-    if (err) return KW_EIO;
+    if (uv_loop_init(&worker->loop)) return KW_EIO;
     uv_mutex_init(&worker->mailbox.lock);
     uv_async_init(&worker->loop, &worker->mailbox.wakeup, on_wakeup);
     uv_prepare_init(&worker->loop, &worker->thread->before_poll);
     uv_check_init(&worker->loop, &worker->thread->after_poll);
     uv_timer_init(&worker->loop, &worker->thread->tick);
     uv_timer_init(&worker->loop, &worker->thread->retry);
-    kw_pause_worker_init(worker);
+    uv_timer_init(&worker->loop, &worker->unpause);
     worker->mailbox.wakeup.data = worker->thread->before_poll.data = worker->thread->after_poll.data = worker;
-    worker->thread->tick.data = worker->thread->retry.data = worker;
+    worker->thread->tick.data = worker->thread->retry.data = worker->unpause.data = worker;
     uv_prepare_start(&worker->thread->before_poll, before_poll);
     uv_check_start(&worker->thread->after_poll, after_poll);
     uv_timer_start(&worker->thread->tick, on_tick, TICK_MS, TICK_MS);
@@ -266,13 +260,17 @@ struct client_message {
     uint64_t id;
     int fd;
     unsigned port_kind;
-    bool has_origin;
-    struct kw_origin origin;
+    struct kw_origin *origin; /* owned; replaces the addresses of the socket unless it is NULL */
 };
 
 static void on_client_message(struct kw_worker *worker, void *ctx) {
     struct client_message *client = ctx;
-    kw_session_accept(worker, client->fd, client->id, client->port_kind, client->has_origin ? &client->origin : NULL);
+    struct kw_session *session = kw_session_new(worker, client->id);
+    session->by_cluster_port = client->port_kind & KW_PORT_CLUSTER;
+    session->by_unix_socket = client->port_kind & KW_PORT_UNIX;
+    if (client->origin) kw_session_cold(session)->origin = client->origin;
+    worker->stats.connections++;
+    kw_session_open(session, client->fd, client->port_kind & KW_PORT_TLS);
     kw_free(client);
 }
 
@@ -281,13 +279,13 @@ void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind,
     struct client_message *client = kw_malloc(sizeof(*client));
     /* The ID is assigned here, not on the worker, so that IDs increase in the order in which clients were accepted. */
     uint64_t offset = atomic_fetch_add(&worker->server->next_client_id, 1) % KW_CLIENT_ID_SPAN;
-    *client =
-        (struct client_message){worker->server->client_id_base + offset, fd, port_kind, .has_origin = origin != NULL};
-    if (origin) client->origin = *origin;
+    *client = (struct client_message){worker->server->client_id_base + offset, fd, port_kind, NULL};
+    if (origin) client->origin = memcpy(kw_malloc(sizeof(*origin)), origin, sizeof(*origin));
     atomic_fetch_add_explicit(&worker->clients.load, 1, memory_order_relaxed);
     if (kw_mailbox_call(&worker->mailbox, on_client_message, client)) return;
     atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
     close(fd);
+    kw_free(client->origin);
     kw_free(client);
 }
 

@@ -227,8 +227,7 @@ bool kw_client_filter_parse_list(struct kw_client_filter *filter, enum kw_genera
         return kw_client_filter_parse_kill(filter, generation, argv, argc, error);
     if (argc > 1 && kw_arg_is(&argv[0], "id")) return parse_legacy_ids(&parser);
     if (argc != 2 || !kw_arg_is(&argv[0], "type")) return fail(&parser, "syntax error");
-    filter->is[KW_BY_TYPE].set = true;
-    return parse_type(&parser, &filter->is[KW_BY_TYPE], &argv[1]);
+    return parse_value(&parser, &filter->is[KW_BY_TYPE], &keywords[KW_BY_TYPE]);
 }
 
 void kw_client_filter_addr(struct kw_client_filter *filter, const struct kw_arg *address) {

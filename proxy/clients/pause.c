@@ -123,15 +123,6 @@ bool kw_pause_defer(const struct kw_call *call) {
     return true;
 }
 
-void kw_pause_worker_init(struct kw_worker *worker) {
-    uv_timer_init(&worker->loop, &worker->unpause);
-    worker->unpause.data = worker;
-}
-
-void kw_pause_worker_close(struct kw_worker *worker) {
-    uv_close((uv_handle_t *)&worker->unpause, NULL);
-}
-
 /* ---- Command handlers ---- */
 
 static bool start_pausing(struct kw_peer_task *task, struct kw_str *error) {

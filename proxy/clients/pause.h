@@ -13,7 +13,3 @@ extern const struct kw_peer_command kw_client_pause_command, kw_client_unpause_c
 bool kw_pause_may_write(const struct kw_call *call);
 /* Returns true if the command must wait, and marks the session to resume when the pause ends. Worker thread only. */
 bool kw_pause_defer(const struct kw_call *call);
-
-/* Initialize and close the worker's pause expiry timer. */
-void kw_pause_worker_init(struct kw_worker *worker);
-void kw_pause_worker_close(struct kw_worker *worker);

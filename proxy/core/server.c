@@ -17,6 +17,10 @@ void kw_server_refresh_topology(struct kw_server *server) {
     if (!atomic_exchange(&server->refresh_requested, true)) uv_async_send(&server->mailbox.wakeup);
 }
 
+void kw_free_handle_data(uv_handle_t *handle) {
+    kw_free(handle->data);
+}
+
 /* ---- Mailboxes */
 
 /* A mutex-protected stack of messages. The owner detaches and reverses it, then runs the messages without the lock. */

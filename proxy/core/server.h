@@ -143,6 +143,9 @@ static inline const struct kw_limits *kw_server_limits(const struct kw_server *s
 /* Returns a new reference to the current users. */
 struct kw_users *kw_server_users(struct kw_server *server);
 
+/* A callback for uv_close() that frees handle->data. */
+void kw_free_handle_data(uv_handle_t *handle);
+
 /* Schedules a topology refresh. Call it on a sign of change, such as a redirect or a lost link. */
 void kw_server_refresh_topology(struct kw_server *server);
 

@@ -21,15 +21,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/stats.h"
 
-/* Memory used by a worker's clients; see session/backpressure.h. */
-struct kw_evict {
-    size_t sum;                 /* bytes of all clients, accumulated during a tick */
-    size_t largest_bytes;       /* of the largest client */
-    struct kw_session *largest; /* that client; borrowed until the tick ends */
-    _Atomic size_t total;       /* `sum` after the last tick; read by every worker */
-    _Atomic size_t top;
-};
-
 /* The worker's clients, as a group. session/ maintains it. */
 struct kw_worker_clients {
     size_t count;
@@ -37,7 +28,7 @@ struct kw_worker_clients {
     struct kw_pipeline *dirty;    /* list of those with replies to write or requests to dispatch */
     struct kw_session *lingerers; /* list; see session/client_connection.c */
     size_t lingerer_count;
-    struct kw_evict evict;
+    _Atomic size_t bytes, largest_bytes; /* at the last tick; read by every worker; see session/backpressure.h */
 };
 
 /* The worker's backend connections, as a group. upstream/ maintains it. */

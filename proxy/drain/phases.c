@@ -138,12 +138,8 @@ struct kw_drain *kw_drain_new(uv_loop_t *loop, struct kw_server *server, const s
     return drain;
 }
 
-static void on_closed(uv_handle_t *timer) {
-    kw_free(timer->data);
-}
-
 void kw_drain_close(struct kw_drain *drain) {
-    uv_close((uv_handle_t *)&drain->delay, on_closed);
+    uv_close((uv_handle_t *)&drain->delay, kw_free_handle_data);
 }
 
 /* ---- KEYWAY DRAIN START and CANCEL */

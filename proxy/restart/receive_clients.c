@@ -4,7 +4,6 @@
  * the messages after the cut (pubsub/restart_cut.h) until then.
  */
 #include <sys/queue.h>
-#include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/net/channel.h"
@@ -27,16 +26,11 @@ struct batch {
 struct kw_receiver {
     LIST_ENTRY(kw_receiver) entry;
     struct kw_worker *worker;
-    int fd;                     /* owned until the channel exists */
     struct kw_channel *channel; /* owned; NULL once closed */
     uv_timer_t timer;           /* runs while there are batches */
     LIST_HEAD(, batch) batches; /* owned */
     struct batch *open;         /* between CUT and UNCUT, otherwise NULL */
 };
-
-static void on_timer_closed(uv_handle_t *timer) {
-    kw_free(timer->data);
-}
 
 static void batch_free(struct batch *batch) {
     LIST_REMOVE(batch, entry);
@@ -47,7 +41,7 @@ static void batch_free(struct batch *batch) {
 static void free_if_done(struct kw_receiver *receiver) {
     if (receiver->channel || !LIST_EMPTY(&receiver->batches)) return;
     LIST_REMOVE(receiver, entry);
-    uv_close((uv_handle_t *)&receiver->timer, on_timer_closed);
+    uv_close((uv_handle_t *)&receiver->timer, kw_free_handle_data);
 }
 
 /* ---- subscribers */
@@ -160,16 +154,15 @@ static void start(struct kw_worker *worker, void *ctx) {
     LIST_INSERT_HEAD(&worker->restart.receivers, receiver, entry);
     uv_timer_init(&worker->loop, &receiver->timer);
     receiver->timer.data = receiver;
-    receiver->channel = kw_channel_new(receiver->fd);
     kw_channel_start(receiver->channel, &worker->loop, &ops, receiver);
 }
 
 void kw_lanes_receive(struct kw_worker *worker, int fd) {
     KW_ASSERT(fd >= 0);
     struct kw_receiver *receiver = kw_malloc(sizeof(*receiver));
-    *receiver = (struct kw_receiver){.worker = worker, .fd = fd};
+    *receiver = (struct kw_receiver){.worker = worker, .channel = kw_channel_new(fd)};
     if (kw_mailbox_call(&worker->mailbox, start, receiver)) return;
-    close(fd);
+    kw_channel_close(receiver->channel);
     kw_free(receiver);
 }
 

@@ -62,7 +62,7 @@ struct kw_restart {
     uint64_t deadline_us; /* of STARTING or COMMITTING */
     struct requester requester;
     struct successor successor;
-    struct kw_args sent_settings; /* SETTING messages, in RESP */
+    struct kw_str sent_settings; /* SETTING messages, in RESP */
     struct kw_handover handover;
     struct kw_str failure; /* the result to report at the end of ABORTING */
 };
@@ -195,7 +195,8 @@ static void finish_abort(struct kw_restart *restart) {
 
 struct collector {
     const struct kw_server *server;
-    struct kw_args *messages;
+    struct kw_str *messages;
+    struct kw_channel *control; /* also gets each message, unless it is NULL */
 };
 
 /* The new process reads cluster-wide settings itself. As its own, they would outlast their removal. */
@@ -205,21 +206,16 @@ static void collect_setting(void *ctx, const char *name, const char *value, cons
     if (collector->server->meta_sync && kw_meta_sync_overrides(collector->server->meta_sync, name)) return;
     kw_resp_command_start(&message, in_file != NULL, "SETTING %s %s", name, value);
     if (in_file) kw_str_resp_text(&message, in_file);
-    kw_args_add(collector->messages, &(struct kw_arg){message.data, message.len}, 1);
+    kw_str_append(collector->messages, message.data, message.len);
+    if (collector->control) kw_channel_send(collector->control, &message, -1);
     kw_str_deinit(&message);
 }
 
-static void collect_settings(const struct kw_server *server, struct kw_args *messages) {
-    kw_args_deinit(messages);
-    kw_config_each_changed(server->cfg, collect_setting, &(struct collector){server, messages});
-}
-
 static bool settings_have_changed(const struct kw_restart *restart) {
-    struct kw_args now = {0};
-    collect_settings(restart->server, &now);
-    bool same = now.argc == restart->sent_settings.argc;
-    for (size_t i = 0; same && i < now.argc; i++) same = kw_arg_same(now.argv[i], restart->sent_settings.argv[i]);
-    kw_args_deinit(&now);
+    struct kw_str now = {0}, sent = restart->sent_settings;
+    kw_config_each_changed(restart->server->cfg, collect_setting, &(struct collector){restart->server, &now, NULL});
+    bool same = kw_arg_same((struct kw_arg){now.data, now.len}, (struct kw_arg){sent.data, sent.len});
+    kw_str_deinit(&now);
     return !same;
 }
 
@@ -229,13 +225,11 @@ static void send_listener(void *control, int fd) {
 
 static void send_startup_state(struct kw_restart *restart) {
     struct kw_channel *control = restart->successor.control;
-    const struct kw_args *settings = &restart->sent_settings;
+    struct collector settings = {restart->server, &restart->sent_settings, control};
     kw_channel_command(control, -1, "FORMAT %d", KW_RESTART_FORMAT);
     kw_listening_each(send_listener, control);
-    collect_settings(restart->server, &restart->sent_settings);
-    for (size_t i = 0; i < settings->argc; i++)
-        kw_channel_send(control, &(struct kw_str){.data = (char *)settings->argv[i].data, .len = settings->argv[i].len},
-                        -1);
+    kw_str_clear(settings.messages);
+    kw_config_each_changed(restart->server->cfg, collect_setting, &settings);
     kw_channel_command(control, -1, "PREDECESSOR %s %zu %u", restart->server->info.stable_id,
                        count_clients(restart->server), restart->hooks.served_slots(restart->hooks.ctx));
     kw_channel_command(control, -1, "START");
@@ -537,6 +531,6 @@ void kw_restart_close(struct kw_restart *restart) {
 }
 
 void kw_restart_free(struct kw_restart *restart) {
-    kw_args_deinit(&restart->sent_settings);
+    kw_str_deinit(&restart->sent_settings);
     kw_free(restart);
 }

@@ -39,7 +39,6 @@ struct parcel {
 
 struct lane {
     struct kw_sender *sender;
-    int fd;                     /* owned until the channel exists */
     struct kw_channel *channel; /* owned; NULL once closed */
     STAILQ_HEAD(, parcel) unacked;
 };
@@ -215,10 +214,6 @@ static void mark_settled(struct kw_sender *sender) {
     sender->settled = true;
 }
 
-static void on_timer_closed(uv_handle_t *timer) {
-    kw_free(timer->data);
-}
-
 /* Unacknowledged clients are closed, because the new process may still start to serve them. */
 void kw_lanes_stop_sending(struct kw_worker *worker) {
     struct kw_sender *sender = worker->restart.sender;
@@ -228,7 +223,7 @@ void kw_lanes_stop_sending(struct kw_worker *worker) {
     mark_settled(sender);
     sender->handover->finished++;
     worker->restart.sender = NULL;
-    uv_close((uv_handle_t *)&sender->timer, on_timer_closed);
+    uv_close((uv_handle_t *)&sender->timer, kw_free_handle_data);
 }
 
 static void step_sending(struct kw_sender *sender, uint64_t now_us) {
@@ -285,7 +280,6 @@ static void start(struct kw_worker *worker, void *ctx) {
     struct kw_sender *sender = worker->restart.sender = ctx;
     for (size_t i = 0; i < sender->lane_count; i++) {
         struct lane *lane = &sender->lanes[i];
-        lane->channel = kw_channel_new(lane->fd);
         kw_channel_start(lane->channel, &worker->loop, &ops, lane);
     }
     sender->marked_us = kw_worker_now_us(worker);
@@ -301,7 +295,7 @@ void kw_lanes_send(struct kw_worker *worker, struct kw_handover *handover, const
     sender->handover = handover;
     sender->lane_count = count;
     for (size_t i = 0; i < count; i++) {
-        sender->lanes[i] = (struct lane){.sender = sender, .fd = fds[i]};
+        sender->lanes[i] = (struct lane){.sender = sender, .channel = kw_channel_new(fds[i])};
         STAILQ_INIT(&sender->lanes[i].unacked);
     }
     bool posted = kw_mailbox_call(&worker->mailbox, start, sender);

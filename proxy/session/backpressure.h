@@ -60,8 +60,11 @@ bool kw_flow_is_leaving(const struct kw_session *session);
  * client is closed unless it has set CLIENT NO-EVICT. Each worker counts its own clients and publishes the total and
  * the maximum. Worker thread only.
  */
+struct kw_evict {
+    size_t sum, largest_bytes;  /* of all clients, and of the largest one */
+    struct kw_session *largest; /* borrowed until the tick ends */
+};
 
-/* On each tick, call begin, then add for each client that holds memory, then end. */
-void kw_evict_begin(struct kw_worker *worker);
-void kw_evict_add(struct kw_session *session);
-void kw_evict_end(struct kw_worker *worker);
+/* On each tick, start with zeros, add each client that holds memory, and then call kw_evict_end(). */
+void kw_evict_add(struct kw_evict *evict, struct kw_session *session);
+void kw_evict_end(const struct kw_evict *evict, struct kw_worker *worker);

@@ -193,7 +193,6 @@ static void on_half_close(struct kw_session *session) {
 
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
-    if (session->pipeline.closing) return;
     if (err == UV_EOF) {
         /* A client may half-close after a pipeline. It still gets all its replies. */
         on_half_close(session);
@@ -283,16 +282,6 @@ bool kw_session_open(struct kw_session *session, int fd, bool tls) {
     }
     kw_stream_read(&session->stream, true);
     return true;
-}
-
-void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind,
-                       const struct kw_origin *origin) {
-    struct kw_session *session = kw_session_new(worker, id);
-    session->by_cluster_port = port_kind & KW_PORT_CLUSTER;
-    session->by_unix_socket = port_kind & KW_PORT_UNIX;
-    if (origin) kw_session_cold(session)->origin = memcpy(kw_malloc(sizeof(*origin)), origin, sizeof(*origin));
-    worker->stats.connections++;
-    kw_session_open(session, fd, port_kind & KW_PORT_TLS);
 }
 
 void kw_session_set_departing(struct kw_session *session, bool departing) {
@@ -455,7 +444,7 @@ void kw_session_flush_all(struct kw_worker *worker) {
     }
 }
 
-void kw_session_tick(struct kw_session *session) {
+void kw_session_tick(struct kw_session *session, struct kw_evict *evict) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     uint32_t now_s = kw_worker_now_s(session->worker);
     if (session->pipeline.has_outdated) kw_session_mark_dirty(session); /* a replay may have had to wait */
@@ -465,7 +454,7 @@ void kw_session_tick(struct kw_session *session) {
             return;
         }
         kw_flow_tick(session);
-        kw_evict_add(session);
+        kw_evict_add(evict, session);
     } else {
         session->over_soft_s = 0;
     }
@@ -500,7 +489,7 @@ static union kw_address unix_address(const struct kw_session *session) {
     return (union kw_address){.un = {AF_UNIX, session->worker->server->info.unix_socket}};
 }
 
-union kw_address kw_session_peer_address(const struct kw_session *session) {
+static union kw_address peer_address(const struct kw_session *session) {
     if (session->cold && session->cold->origin) return session->cold->origin->peer;
     if (session->by_unix_socket) return unix_address(session);
     struct sockaddr_storage addr = kw_stream_peer(&session->stream);
@@ -515,7 +504,7 @@ union kw_address kw_session_local_address(const struct kw_session *session) {
 }
 
 void kw_session_peer(const struct kw_session *session, char *out, size_t len) {
-    union kw_address addr = kw_session_peer_address(session);
+    union kw_address addr = peer_address(session);
     kw_address_format(&addr, out, len);
 }
 
@@ -611,7 +600,7 @@ static const char *client_user(const struct kw_pipeline *pipeline) {
 }
 
 static union kw_address client_address(const struct kw_pipeline *pipeline) {
-    return kw_session_peer_address(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
+    return peer_address(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
 }
 
 const struct kw_pipeline_client kw_pipeline_client = {

@@ -175,22 +175,19 @@ static bool try_streaming(struct kw_session *session) {
     return kw_request_parse(&intake->parse, limits_of(session), original->data, original->len) == KW_REQUEST_BIG;
 }
 
-static KW_NOINLINE bool big_begin(struct kw_session *session) {
+static KW_NOINLINE void big_begin(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     KW_ASSERT(intake->big_left == 0);
     struct kw_big *grown = kw_realloc_try(intake->bigs, (intake->big_count + 1) * sizeof(*grown));
     if (!grown) {
         out_of_memory(session);
-        return false;
+        return;
     }
     intake->bigs = grown;
     intake->bigs[intake->big_count++] = (struct kw_big){.at = intake->parse.pos};
     intake->big_left = (size_t)intake->parse.bulk_len;
-    if (!intake->streaming && intake->parse.bulk_len >= KW_STREAM_MIN && !try_streaming(session)) {
+    if (!intake->streaming && intake->parse.bulk_len >= KW_STREAM_MIN && !try_streaming(session))
         out_of_memory(session);
-        return false;
-    }
-    return true;
 }
 
 /*

@@ -11,6 +11,7 @@
 #include "cluster/acl/users.h"
 #include "proxy/core/pipeline.h"
 
+struct kw_evict;
 struct kw_frame_source;
 struct kw_intake;
 struct kw_request;
@@ -116,13 +117,6 @@ struct kw_session_reader {
 };
 extern const struct kw_session_reader kw_session_reader;
 
-/*
- * Takes ownership of a connected socket. `id` is the CLIENT ID, and `port_kind` has the listening port's KW_PORT_ bits.
- * `origin` is copied, and replaces the addresses of the socket unless it is NULL. Worker thread only.
- */
-void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind,
-                       const struct kw_origin *origin);
-
 /* The two steps of accepting a client. The first creates a session without a socket, as the default user. */
 struct kw_session *kw_session_new(struct kw_worker *worker, uint64_t id);
 /* Takes ownership of the socket, and starts reading. Returns false after closing the session. */
@@ -149,17 +143,16 @@ size_t kw_session_output_bytes(const struct kw_session *session);
 void kw_session_resume(struct kw_session *session);
 
 /* Checks limits and timeouts. Call it about ten times per second. */
-void kw_session_tick(struct kw_session *session);
+void kw_session_tick(struct kw_session *session, struct kw_evict *evict);
 
 /* Closes the lingering connections that have expired. Call it about ten times per second. */
 void kw_linger_tick(struct kw_worker *worker);
 /* Closes all lingering connections when the worker stops. */
 void kw_linger_stop(struct kw_worker *worker);
 
-/* Return the client's address, and the address that it connected to, which may be a load balancer's. */
-union kw_address kw_session_peer_address(const struct kw_session *session);
+/* Returns the address that the client connected to, which may be a load balancer's. */
 union kw_address kw_session_local_address(const struct kw_session *session);
-/* Format those addresses, in at most KW_ADDRESS_TEXT_SIZE bytes. */
+/* Format the client's own address and that one, in at most KW_ADDRESS_TEXT_SIZE bytes. */
 void kw_session_peer(const struct kw_session *session, char *out, size_t len);
 void kw_session_local(const struct kw_session *session, char *out, size_t len);
 /* Returns "client id=7 addr=10.0.0.9:40112 name=jobs" for the log, in a thread-local buffer. */

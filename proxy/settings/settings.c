@@ -26,6 +26,7 @@ static const char *const sentinel_spread_names[] = {"connection", "address", NUL
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", "nothing", NULL};
 static const char *const channel_defaults[] = {"resetchannels", "allchannels", NULL};
 static const char *const client_classes[] = {"normal", "replica", "pubsub", NULL};
+static const char host_bytes[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_";
 
 static int valid_prefix(const char *value, char *why, size_t why_size) {
     if (strlen(value) <= 256 && !value[strcspn(value, "\t\r\n")]) return 0;
@@ -48,10 +49,9 @@ static int valid_master_name(const char *value, char *why, size_t why_size) {
 }
 
 static int valid_host(const char *value, char *why, size_t why_size) {
-    static const char allowed[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_";
     struct in6_addr ipv6;
     if (strlen(value) <= KW_SEED_HOST_MAX &&
-        (!value[strspn(value, allowed)] || uv_inet_pton(AF_INET6, value, &ipv6) == 0))
+        (!value[strspn(value, host_bytes)] || uv_inet_pton(AF_INET6, value, &ipv6) == 0))
         return 0;
     return kw_error_explain(KW_EINVALID, why, why_size,
                             "argument must be a host name or an IP address, without a port");
@@ -71,7 +71,6 @@ static int valid_spread(const char *value, char *why, size_t why_size) {
 }
 
 bool kw_settings_parse_redirect(struct kw_arg text, struct kw_seed *out) {
-    static const char host_bytes[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_";
     const char *colon = memchr(text.data, ':', text.len);
     size_t host_len = colon ? (size_t)(colon - text.data) : text.len;
     uint64_t port = 0;
