@@ -3,7 +3,6 @@
 
 #include "base/net/descriptors.h"
 #include "base/warning.h"
-#include "proxy/settings/settings.h"
 
 enum {
     PROCESS_FDS = 64,   /* event loop, listeners, files, metadata service, resolver */

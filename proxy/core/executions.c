@@ -22,7 +22,6 @@
 #include "lua/client_scripts/shebang.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 
 enum { SENDERS = 512, PROBES = 8, EXECUTIONS = 2048, NAME_SIZE = KW_SCRIPT_TITLE_SIZE, PREFIX_DEPTH = 2 };

@@ -14,8 +14,6 @@
 
 struct kw_command;
 struct kw_pipeline;
-struct kw_worker;
-struct kw_request;
 struct kw_slowlog;
 
 /* The parts of a request's time, which do not overlap. */

@@ -5,7 +5,6 @@
  */
 #include "proxy/core/slowlog.h"
 
-#include <arpa/inet.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>

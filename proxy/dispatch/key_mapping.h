@@ -11,11 +11,8 @@
 #include "proxy/session/input.h"
 
 struct kw_call;
-struct kw_chunk;
-struct kw_command;
 struct kw_namespace;
 struct kw_session;
-struct kw_worker;
 
 struct kw_mapped_command {
     const struct kw_command *cmd;

@@ -3,8 +3,6 @@
 
 #include "proxy/session/call.h"
 
-struct kw_frame_source;
-
 /* Runs a complete command. Returns false if it must wait; the session records why and calls again later. */
 bool kw_command_request(struct kw_session *session, const struct kw_frame_source *frame);
 

@@ -1,8 +1,6 @@
 /* Rewrites or rejects the few commands that a server would mishandle behind a proxy. */
 #include "proxy/dispatch/server_quirks.h"
 
-#include <stdio.h>
-
 #include "base/resp/command_writer.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/worker.h"

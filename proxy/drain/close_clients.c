@@ -11,8 +11,6 @@
  */
 #include "proxy/drain/clients.h"
 
-#include <arpa/inet.h>
-
 #include "base/alloc.h"
 #include "base/log.h"
 #include "proxy/core/request.h"

@@ -9,7 +9,6 @@
 
 #include <arpa/inet.h>
 
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/call.h"
 #include "proxy/session/session.h"

@@ -4,13 +4,8 @@
  */
 #pragma once
 
-#include "base/arg.h"
 #include "base/str.h"
-
-struct kw_link;
-struct kw_reply_handler;
-struct kw_request;
-struct kw_worker;
+#include "proxy/core/request.h"
 
 /* Returns true if `req` may block until its own timeout. */
 bool kw_request_is_blocking(const struct kw_request *req);

@@ -6,17 +6,8 @@
  */
 #include "proxy/request/blocking_cancel.h"
 
-#include <string.h>
-
-#include "base/alloc.h"
 #include "base/log.h"
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
-#include "base/str.h"
-#include "cluster/keyspace/numbered_databases.h"
-#include "cluster/slot.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 

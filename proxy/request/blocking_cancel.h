@@ -4,11 +4,7 @@
  */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_link;
-struct kw_request;
-struct kw_worker;
+#include "proxy/core/request.h"
 
 /*
  * Takes over a closing client's request on a private link, and closes the link later. If it returns false, the caller

@@ -11,7 +11,6 @@
 #include "base/alloc.h"
 #include "base/digest.h"
 #include "base/resp/command_writer.h"
-#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/upstream/upstream.h"

@@ -2,7 +2,6 @@
 #include "proxy/request/route.h"
 
 #include "proxy/core/features.h"
-#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/function_repair.h"

@@ -2,7 +2,6 @@
 #include "proxy/request/disconnect.h"
 
 #include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/blocking_cancel.h"

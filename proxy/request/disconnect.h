@@ -4,8 +4,7 @@
  */
 #pragma once
 
-struct kw_pipeline;
-struct kw_request;
+#include "proxy/core/request.h"
 
 /* Releases all requests of a client that is being closed. */
 void kw_release_all(struct kw_pipeline *pipeline);

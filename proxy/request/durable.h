@@ -5,13 +5,9 @@
  */
 #pragma once
 
+#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-
-struct kw_link;
-struct kw_node;
-struct kw_pipeline;
-struct kw_request;
 
 /* Returns true if `durable` is on, or was when the last request was marked. */
 static inline bool kw_durable_is_active(const struct kw_worker *worker) {

@@ -9,7 +9,6 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_cancel.h"
 #include "proxy/request/complete.h"

@@ -13,7 +13,6 @@
 #include "base/resp/value_reader.h"
 #include "base/str.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/upstream/link.h"

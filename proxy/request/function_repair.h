@@ -5,11 +5,7 @@
  */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_link;
-struct kw_node;
-struct kw_request;
+#include "proxy/core/request.h"
 
 /* Handles "Function not found". Returns true if the request was parked, or false if the client gets the error. */
 bool kw_functions_missing(struct kw_link *link, struct kw_request *req);

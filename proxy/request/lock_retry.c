@@ -9,7 +9,6 @@
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/nodes/server_module.h"
 #include "proxy/core/contention.h"
-#include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"

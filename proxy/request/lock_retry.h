@@ -8,14 +8,9 @@
  */
 #pragma once
 
-#include "base/base.h"
+#include "proxy/core/request.h"
 
 #define KW_STILL_MIGRATING "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The command did not run."
-
-struct kw_link;
-struct kw_node;
-struct kw_request;
-struct kw_worker;
 
 /* Returns true if a lock could make the request overtake another one on this connection. */
 bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req);

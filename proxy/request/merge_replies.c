@@ -4,7 +4,6 @@
  */
 #include "proxy/request/fan_out.h"
 
-#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/reply_names.h"
 

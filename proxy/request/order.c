@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/routing_table.h"
 

@@ -4,12 +4,7 @@
  */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_worker;
-struct kw_pipeline;
-struct kw_request;
-struct kw_link;
+#include "proxy/core/request.h"
 
 /* Marks each parked request that has a later request for its slot in flight. Call it before a pass. */
 void kw_order_mark_later(struct kw_pipeline *pipeline);

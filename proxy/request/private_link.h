@@ -4,12 +4,7 @@
  */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_worker;
-struct kw_request;
-struct kw_link;
-struct kw_pipeline;
+#include "proxy/core/request.h"
 
 /* A value announced with this many bytes or more is streamed, if its slot is known by then. */
 enum { KW_STREAM_MIN = 1024 * 1024 };
@@ -31,7 +26,6 @@ void kw_upload_cancel(struct kw_request *req);
 void kw_upload_lost(struct kw_link *link, struct kw_request *req, const char *why);
 
 /* Forwards bytes of the streamed frame. Returns false if the request has completed and the rest must be dropped. */
-struct kw_chunk;
 bool kw_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_t off, size_t len);
 /* Marks the streamed frame as fully forwarded. */
 void kw_upload_sent(struct kw_pipeline *pipeline);

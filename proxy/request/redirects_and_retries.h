@@ -1,11 +1,7 @@
 /* Handles redirects and transient errors from nodes transparently, while the client waits. */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_link;
-struct kw_request;
-struct kw_worker;
+#include "proxy/core/request.h"
 
 /*
  * Handles an error reply that starts with `text`. Returns true if the request was parked for a retry, or false if the

@@ -1,10 +1,7 @@
 /* `read-from`: chooses the replica for a read, and measures the round-trip times to the nodes. */
 #include "proxy/request/route.h"
 
-#include "proxy/core/request.h"
 #include "proxy/core/server.h"
-#include "proxy/core/worker.h"
-#include "proxy/request/durable.h"
 #include "proxy/settings/settings.h"
 #include "proxy/upstream/upstream.h"
 

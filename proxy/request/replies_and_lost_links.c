@@ -31,7 +31,6 @@
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
-#include "proxy/upstream/upstream.h"
 
 enum {
     STREAM_FROM = 64 * 1024,

@@ -12,7 +12,6 @@
 #include "lua/rewrite/database_scripts.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 

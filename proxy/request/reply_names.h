@@ -4,13 +4,8 @@
  */
 #pragma once
 
-#include "base/arg.h"
-#include "base/buffer.h"
 #include "base/str.h"
-
-struct kw_command;
-struct kw_request;
-struct kw_worker;
+#include "proxy/core/request.h"
 
 /* Sets a new request's namespace, and flags it if its reply may contain names. req->cmd is the command as sent. */
 void kw_names_mark(struct kw_request *req, unsigned ns);

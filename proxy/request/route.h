@@ -1,11 +1,8 @@
 /* Routes a request to its slot's owner, a replica, or the target of a redirect. */
 #pragma once
 
+#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-
-struct kw_link;
-struct kw_node;
-struct kw_request;
 
 /* Returns true if a request without a slot would go to a node that has been idle, so a stall would not have shown. */
 bool kw_route_is_untested(struct kw_worker *worker);

@@ -5,7 +5,6 @@
 
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/log.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"

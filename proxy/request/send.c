@@ -27,7 +27,6 @@
 #include "proxy/request/routing_table.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_load.h"
-#include "proxy/upstream/upstream.h"
 
 enum { NODE_RETRY_US = 10 * 1000, BACKOFF_MIN_MS = 5, BACKOFF_MAX_MS = 100, RECENT_TIMEOUT_MS = 1000 };
 

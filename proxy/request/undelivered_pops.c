@@ -16,7 +16,6 @@
 #include "base/str.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
-#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"

@@ -26,7 +26,6 @@
 #include "base/table.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/blocking.h"

@@ -8,12 +8,7 @@
  */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_link;
-struct kw_pipeline;
-struct kw_request;
-struct kw_worker;
+#include "proxy/core/request.h"
 
 /* Returns true if a parked blocking command may be sent now. Otherwise, a later pass gets it again. */
 bool kw_wait_queue_admit(struct kw_request *req);

@@ -6,7 +6,6 @@
 #include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/upstream/upstream.h"
 #include "proxy/upstream/watch_set.h"
 

@@ -6,13 +6,9 @@
  */
 #pragma once
 
-#include "base/base.h"
+#include "proxy/core/request.h"
 
-struct kw_link;
-struct kw_request;
-struct kw_pipeline;
 struct kw_watch_set;
-struct kw_worker;
 
 /* Returns the slot of the watched keys, or -1. */
 int kw_watch_slot(const struct kw_pipeline *pipeline);

@@ -6,7 +6,6 @@
 #include "proxy/request/fan_out.h"
 
 struct kw_command_call;
-struct kw_outq;
 
 struct kw_gathered {
     struct redisReply **replies; /* one for each shard; none is NULL */

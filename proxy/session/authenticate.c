@@ -2,7 +2,6 @@
 #include "proxy/session/session.h"
 
 #include <stdio.h>
-#include <sys/socket.h>
 
 #include "cluster/acl/check.h"
 #include "proxy/core/server.h"

@@ -14,10 +14,8 @@
 struct kw_evict;
 struct kw_frame_source;
 struct kw_intake;
-struct kw_request;
 struct kw_session;
 struct kw_stats;
-struct kw_worker;
 
 /* Rarely used state, such as a name, watches or subscriptions. Allocated on first use. */
 struct kw_session_cold {

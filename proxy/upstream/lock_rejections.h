@@ -4,11 +4,7 @@
  */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_link;
-struct kw_request;
-struct kw_worker;
+#include "proxy/core/request.h"
 
 enum kw_module_state {
     KW_MODULE_UNKNOWN, /* the probe is still in flight */

@@ -4,11 +4,9 @@
 #include "base/log.h"
 #include "base/resp/value_reader.h"
 #include "lua/client_scripts/script.h"
-#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
-#include "proxy/upstream/upstream.h"
 
 enum { HELD_US = 200 * 1000 };
 

@@ -6,11 +6,9 @@
  */
 #pragma once
 
-#include "base/base.h"
+#include "proxy/core/request.h"
 
-struct kw_link;
 struct kw_server;
-struct kw_worker;
 
 /* A script is overdue after `busy-reply-threshold`, but only if the user has changed that setting. */
 enum kw_long_script {

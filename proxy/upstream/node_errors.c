@@ -7,7 +7,6 @@
 #include "base/resp/value_reader.h"
 #include "base/warning.h"
 #include "cluster/nodes/server_module.h"
-#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"

@@ -5,10 +5,7 @@
 #pragma once
 
 #include "base/str.h"
-
-struct kw_node;
-struct kw_request;
-struct kw_worker;
+#include "proxy/core/request.h"
 
 enum { KW_NODE_ERRORS_MAX = 12 };
 

@@ -13,10 +13,7 @@
 
 #include "cluster/nodes/node_info.h"
 #include "cluster/slot.h"
-
-struct kw_link;
-struct kw_node;
-struct kw_worker;
+#include "proxy/core/request.h"
 
 struct kw_node_history {
     char run_id[KW_RUN_ID_LEN + 1];  /* "": unknown */

@@ -9,10 +9,7 @@
  */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_link;
-struct kw_node;
+#include "proxy/core/request.h"
 
 /* The state of the restricted user on a node. */
 enum kw_client_user {

@@ -14,12 +14,7 @@
  */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_link;
-struct kw_reply_handler;
-struct kw_request;
-struct kw_str;
+#include "proxy/core/request.h"
 
 struct kw_confirm {
     struct kw_request *unconfirmed; /* list of writes whose replies await WAIT; see request/durable.h */

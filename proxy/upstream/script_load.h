@@ -8,11 +8,7 @@
  */
 #pragma once
 
-#include "base/base.h"
-
-struct kw_link;
-struct kw_node;
-struct kw_request;
+#include "proxy/core/request.h"
 
 /* Loads the known scripts that `req` calls, before it is queued. `bytes` is its frame, or NULL for req->frame. */
 void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);

@@ -7,8 +7,6 @@
 #include "cluster/catalog/command.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
-#include "proxy/core/request.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 

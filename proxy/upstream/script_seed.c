@@ -15,7 +15,6 @@
 #include "base/hash.h"
 #include "base/random.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 

@@ -27,7 +27,6 @@
 #include "proxy/upstream/replica_acks.h"
 
 struct kw_reply_counts;
-struct kw_worker;
 
 /* RESP2 and RESP3 replies differ, so each shared kind exists for both protocols. */
 enum kw_link_kind {

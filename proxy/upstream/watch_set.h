@@ -4,14 +4,11 @@
  */
 #pragma once
 
-#include "base/arg.h"
 #include "base/str.h"
+#include "proxy/core/request.h"
 
 struct kw_internal_call;
-struct kw_link;
-struct kw_node;
 struct kw_watch_set;
-struct kw_worker;
 
 /* Called when the nodes have replied, from a link's read handler or at once. It must not send anything. */
 typedef void kw_watch_set_fn(void *ctx, bool unchanged);
