@@ -174,6 +174,10 @@ static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const struct k
         kw_txn_reply_error(txn, time, "CROSSSLOT ", kw_txn_lock_failure(KW_STATUS_NOMODULE));
         return KW_PHASE_FINISHED;
     }
+    if (txn->lacks_module && kw_starts_with(program->frames.data, program->frames.len, "-")) {
+        kw_str_append(&txn->reply, program->frames.data, program->frames.len); /* such as NOSCRIPT */
+        return KW_PHASE_FINISHED;
+    }
     if (!txn->summary.distributed && !txn->lacks_module)
         return only_reads && txn->options.client_watches ? KW_PHASE_READING : KW_PHASE_BEGINNING;
     if (!program->writes) return KW_PHASE_READING; /* it stops before any write */

@@ -253,6 +253,11 @@ class WithoutModule(LimitsTest):
             "XREAD BLOCK 1 STREAMS {a}s {b}s 0 5", "MSET a 1 b 2", "MGET a b", "DEL a b",
         )  # fmt: skip
 
+    def test_a_script_that_cannot_start_gets_its_own_error(self):
+        self.assertError(self.c("EVALSHA", "f" * 40, 2, "a", "b"), "NOSCRIPT")
+        self.assertError(self.c("FCALL", "missing", 2, "a", "b"), "ERR Function not found")
+        self.assertError(self.c("EVAL", "#!lua flags=nosuch\n" + TRANSFER, 2, "a", "b", 1), "ERR Unexpected flag")
+
     def test_a_very_long_command_is_rejected(self):
         self.assertError(self.c("SUNION", *["a", "b"] * 4000), "CROSSSLOT A command on several slots can have only")
 
