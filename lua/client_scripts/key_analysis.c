@@ -750,12 +750,6 @@ static bool uses_reply_of_publish(const struct kw_script_facts *facts) {
     return false;
 }
 
-/* Returns false if the shebang selects another engine. */
-static bool is_lua(struct kw_arg shebang) {
-    struct kw_arg line = kw_arg_cut(&shebang, '\n'), engine = kw_arg_cut(&line, ' ');
-    return engine.len == 0 || kw_arg_is(&engine, "#!lua");
-}
-
 void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, bool is_library) {
     const struct kw_lua_scan body = {.at = text.data + kw_script_skip_shebang(text.data, text.len),
                                      .end = text.data + text.len};
@@ -779,7 +773,7 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
         parse_scope(p);
         KW_ASSERT(p->failed || (p->depth == 0 && p->level == 0));
         KW_ASSERT(p->failed || (p->value_count == 0 && p->name_count == 0));
-        if (p->token.kind != KW_LUA_END || !is_lua((struct kw_arg){text.data, (size_t)(body.at - text.data)})) fail(p);
+        if (p->token.kind != KW_LUA_END || !kw_script_is_lua(text.data, text.len)) fail(p);
     } while (p->changed && !p->failed);
     facts->flags = p->flags | (p->failed ? KW_SCRIPT_ANY_CALL | KW_SCRIPT_GLOBALS | KW_SCRIPT_UNPARSED : 0);
     if (facts->flags & (KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_UNKNOWN_API)) facts->unused_keys = 0;

@@ -1,6 +1,7 @@
 /* Reads a script's first lines. An invalid shebang gets the same error as on Redis 7.0. */
 #include "lua/client_scripts/shebang.h"
 
+#include <ctype.h>
 #include <string.h>
 #include <strings.h>
 
@@ -12,10 +13,22 @@ static bool is_known_flag(const struct kw_arg *flag) {
            kw_arg_equals(*flag, "allow-cross-slot-keys");
 }
 
+/* Any whitespace ends a word, including the CR of a Windows line ending. The word may be empty. */
+static struct kw_arg take_word(struct kw_arg *line) {
+    size_t len = 0;
+    while (len < line->len && !isspace((unsigned char)line->data[len])) len++;
+    return kw_arg_cut(line, (char)(len < line->len ? line->data[len] : ' '));
+}
+
+bool kw_script_is_lua(const char *text, size_t len) {
+    struct kw_arg line = {text, kw_script_skip_shebang(text, len)}, engine = take_word(&line);
+    return engine.len == 0 || kw_arg_is(&engine, "#!lua");
+}
+
 /* Returns true if the first line has the flag `wanted`, which may be NULL. Writes the first error, if there is one. */
 static bool parse(const char *text, size_t len, const char *wanted, struct kw_str *error) {
     if (!kw_script_skip_shebang(text, len)) return false;
-    struct kw_arg rest = {text, len}, line = kw_arg_cut(&rest, '\n'), engine = kw_arg_cut(&line, ' ');
+    struct kw_arg rest = {text, len}, line = kw_arg_cut(&rest, '\n'), engine = take_word(&line);
     bool found = false;
     if (!memchr(text, '\n', len)) {
         kw_str_resp_error(error, "ERR Invalid script shebang");
@@ -23,7 +36,7 @@ static bool parse(const char *text, size_t len, const char *wanted, struct kw_st
         kw_str_resp_error(error, "ERR Unexpected engine in script shebang: %.*s", (int)engine.len, engine.data);
     }
     while (line.len && !error->len) {
-        struct kw_arg flags = kw_arg_cut(&line, ' ');
+        struct kw_arg flags = take_word(&line);
         if (flags.len && !kw_starts_with(flags.data, flags.len, "flags=")) {
             kw_str_resp_error(error, "ERR Unknown lua shebang option: %.*s", (int)flags.len, flags.data);
         }

@@ -6,6 +6,9 @@
 /* Returns false, and writes Redis's error to the empty string `error`, if the script has an invalid first line. */
 bool kw_script_check_shebang(const char *text, size_t len, struct kw_str *error);
 
+/* Returns false if the shebang selects another engine. */
+bool kw_script_is_lua(const char *text, size_t len);
+
 /* Returns true if the script declares the flag, such as "allow-oom". */
 bool kw_script_has_flag(const char *text, size_t len, const char *flag);
 

@@ -163,6 +163,10 @@ class Scripts(ComparisonTest):
         self.assertSameReplies(("EVAL_RO", TRANSFER, 2, "a", "b", 1), ("EVAL_RO", using_all_keys("#!lua\nreturn 1"), 2, "a", "b"))
         self.assertError(self.c("EVALSHA", "f" * 40, 2, "a", "b"), "NOSCRIPT")
 
+    def test_a_shebang_can_have_tabs_and_a_windows_line_ending(self):
+        lines = ["#!lua\r\n", "#!lua flags=allow-oom\r\n", "#!lua\tflags=no-writes \r\n"]
+        self.assertSameInEveryStage([], [line + "return redis.call('INCR', KEYS[2])" for line in lines])
+
     def test_a_caught_call_with_an_invalid_argument(self):
         """The fast path and the full runtime must give such a call the same position in the journal."""
         self.assertSameInEveryStage([], [
