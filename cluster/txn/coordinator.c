@@ -106,12 +106,12 @@ static void advance(struct kw_txn *txn, enum kw_txn_phase phase) {
 }
 
 /* Repeats the current phase after a delay, or leaves the transaction to a later recovery. */
-static void repeat(struct kw_txn *txn, const struct kw_txn_time *time, uint64_t max_delay_us) {
+static void repeat(struct kw_txn *txn, uint64_t max_delay_us) {
     uint64_t delay_us = txn->retries < 8 ? 250ULL << txn->retries : max_delay_us;
-    bool abandoned = time->now_us > txn->progress_us + txn->options.timeout_us + time->paused_us + ABANDON_US;
+    bool abandoned = txn->time.now_us > txn->progress_us + txn->options.timeout_us + txn->time.paused_us + ABANDON_US;
     txn->retries++;
     kw_txn_enter(txn, abandoned ? KW_PHASE_FINISHED : txn->phase,
-                 time->now_us + (delay_us < max_delay_us ? delay_us : max_delay_us));
+                 txn->time.now_us + (delay_us < max_delay_us ? delay_us : max_delay_us));
 }
 
 static void release(struct kw_txn *txn, bool home_first) {
@@ -149,10 +149,10 @@ void kw_txn_drop_copy(struct kw_txn *txn) {
     txn->hops.copy = NULL;
 }
 
-static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void reset_attempt(struct kw_txn *txn) {
     txn->summary.attempts++;
-    txn->crash.alone_until_us = time->now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
-    txn->attempt = (struct kw_txn_attempt){.started_us = time->now_us};
+    txn->crash.alone_until_us = txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
+    txn->attempt = (struct kw_txn_attempt){.started_us = txn->time.now_us};
     kw_txn_rewind_hops(&txn->hops);
     txn->hops.has_written = txn->hops.locked_on_demand = txn->hops.deadlocked = txn->hops.takes_lock =
         txn->hops.was_lost = false;
@@ -166,12 +166,12 @@ static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
 }
 
 /* Returns the first phase of an attempt without locks, or KW_PHASE_FINISHED after setting the reply. */
-static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const struct kw_txn_time *time, const char *reason) {
+static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const char *reason) {
     const struct kw_txn_program *program = &txn->program;
     bool only_reads = !kw_txn_program_may_write(program);
     bool is_plain_read = only_reads && !program->is_multi && !program->has_undeclared && !program->source_count;
     if (txn->lacks_module && !is_plain_read) {
-        kw_txn_reply_error(txn, time, "CROSSSLOT ", kw_txn_lock_failure(KW_STATUS_NOMODULE));
+        kw_txn_reply_error(txn, "CROSSSLOT ", kw_txn_lock_failure(KW_STATUS_NOMODULE));
         return KW_PHASE_FINISHED;
     }
     if (txn->lacks_module && kw_starts_with(program->frames.data, program->frames.len, "-")) {
@@ -181,7 +181,7 @@ static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const struct k
     if (!txn->summary.distributed && !txn->lacks_module)
         return only_reads && txn->options.client_watches ? KW_PHASE_READING : KW_PHASE_BEGINNING;
     if (!program->writes) return KW_PHASE_READING; /* it stops before any write */
-    kw_txn_reply_error(txn, time, "CROSSSLOT Cannot write to keys on different shards. ", reason);
+    kw_txn_reply_error(txn, "CROSSSLOT Cannot write to keys on different shards. ", reason);
     return KW_PHASE_FINISHED;
 }
 
@@ -205,11 +205,11 @@ static bool cancel(struct kw_txn *txn) {
     return txn->replied = txn->summary.canceled = true;
 }
 
-static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void start_attempt(struct kw_txn *txn) {
     const char *reason = "";
     enum kw_txn_locking locking = check_locking(txn, &reason);
     if (txn->options.is_merged && locking != KW_TXN_LOCKING_AVAILABLE) (void)cancel(txn);
-    if (txn->watches_consumed) kw_txn_reply_watch_failed(txn, time);
+    if (txn->watches_consumed) kw_txn_reply_watch_failed(txn);
     if (txn->reply.len || txn->replied) {
         advance(txn, KW_PHASE_FINISHED);
         return;
@@ -219,14 +219,14 @@ static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (locking == KW_TXN_LOCKING_UNKNOWN && may_span && !prefers_reading(txn)) {
         kw_str_clear(&txn->last_error);
         kw_str_resp_error(&txn->last_error, "CLUSTERDOWN %s", reason);
-        repeat(txn, time, MAX_RETRY_DELAY_US);
+        repeat(txn, MAX_RETRY_DELAY_US);
         return;
     }
-    reset_attempt(txn, time);
+    reset_attempt(txn);
     txn->attempt.can_lock = locking == KW_TXN_LOCKING_AVAILABLE;
     txn->tries_home &= txn->attempt.can_lock && txn->summary.distributed;
-    advance(txn, txn->attempt.can_lock ? choose_with_locks(txn) : choose_without_locks(txn, time, reason));
-    kw_txn_set_id(txn, time);
+    advance(txn, txn->attempt.can_lock ? choose_with_locks(txn) : choose_without_locks(txn, reason));
+    kw_txn_set_id(txn);
 }
 
 /* Rolls back an attempt that has changed nothing, and starts another after releasing its locks. */
@@ -235,18 +235,18 @@ static void retry(struct kw_txn *txn) {
     release(txn, true);
 }
 
-static void record_conflict(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void record_conflict(struct kw_txn *txn) {
     struct kw_txn_wait *wait = &txn->wait;
-    if (!wait->holder[0] || strcmp(wait->holder, wait->winner) != 0) wait->overtaken_us = time->now_us;
+    if (!wait->holder[0] || strcmp(wait->holder, wait->winner) != 0) wait->overtaken_us = txn->time.now_us;
     memcpy(wait->winner, wait->holder, sizeof(wait->winner));
     if (txn->phase == KW_PHASE_BEGINNING) wait->reserves_home = txn->status == KW_STATUS_CONFLICT;
     kw_str_clear(&txn->last_error);
     if (++txn->conflicts < CONFLICTS_BEFORE_RESERVING) return;
-    txn->reserve_ms = (unsigned)(2 * (time->now_us - txn->attempt.started_us) + 2ULL * MAX_BACKOFF_US) / 1000;
+    txn->reserve_ms = (unsigned)(2 * (txn->time.now_us - txn->attempt.started_us) + 2ULL * MAX_BACKOFF_US) / 1000;
 }
 
 /* Handles a step before the commit point that has not run. */
-static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void abort_attempt(struct kw_txn *txn) {
     static const char replaced[] =
         "A node failed during this transaction. Nothing was changed. Keyway has not repeated "
         "the transaction, because it may have caused the failure.";
@@ -255,78 +255,78 @@ static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     bool may_have_run = txn->phase == KW_PHASE_BEGINNING && txn->status == KW_STATUS_ERROR &&
                         kw_starts_with(txn->detail.data, txn->detail.len, "-ERR ");
     if (txn->options.is_merged && !may_have_run && (!is_contended || txn->wait.holder_is_parked)) (void)cancel(txn);
-    if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn, time);
+    if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn);
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
-    case KW_STATUS_RESERVED: record_conflict(txn, time); break;
+    case KW_STATUS_RESERVED: record_conflict(txn); break;
     case KW_STATUS_LATE: txn->deadline_ms *= txn->deadline_ms < KW_TXN_MAX_DEADLINE_MS ? 2 : 1; break;
-    case KW_STATUS_REPLACED: kw_txn_reply_error(txn, time, "TRYAGAIN ", replaced); break;
+    case KW_STATUS_REPLACED: kw_txn_reply_error(txn, "TRYAGAIN ", replaced); break;
     case KW_STATUS_NOMODULE: txn->lacks_module = true; break;
     case KW_STATUS_EVICTING: txn->lock_failure = kw_txn_lock_failure(txn->status); break;
-    case KW_STATUS_CHANGED: kw_txn_reply_watch_failed(txn, time); break;
-    case KW_STATUS_ERROR: kw_txn_reply_node_error(txn, time); break;
+    case KW_STATUS_CHANGED: kw_txn_reply_watch_failed(txn); break;
+    case KW_STATUS_ERROR: kw_txn_reply_node_error(txn); break;
     default: break;
     }
     retry(txn);
 }
 
 /* Backs off with jitter, so that conflicting transactions do not collide again. */
-static void schedule_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void schedule_attempt(struct kw_txn *txn) {
     unsigned failures = txn->summary.attempts;
     uint64_t limit_us = failures < 5 ? 125ULL << failures : txn->conflicts ? MAX_BACKOFF_US : MAX_RETRY_DELAY_US;
-    kw_txn_enter(txn, KW_PHASE_STARTING, time->now_us + next_random(txn) % limit_us);
+    kw_txn_enter(txn, KW_PHASE_STARTING, txn->time.now_us + next_random(txn) % limit_us);
 }
 
 /* ---- Phase completion */
 
 /* Aborts a transaction that cannot continue after its commit point. Holding its locks forever would be worse. */
-static void end_with_error(struct kw_txn *txn, const struct kw_txn_time *time) {
-    kw_txn_reply_node_error(txn, time);
+static void end_with_error(struct kw_txn *txn) {
+    kw_txn_reply_node_error(txn);
     if (txn->hops.has_written || !txn->program.needs_hops) txn->summary.fault = txn->detail.data + 1;
     release(txn, true);
 }
 
 /* Handles the statuses that all phases after the commit point share. Returns true if the phase has succeeded. */
-static bool succeeded(struct kw_txn *txn, const struct kw_txn_time *time) {
+static bool succeeded(struct kw_txn *txn) {
     if (txn->status == KW_STATUS_OK) return true;
     if (txn->status == KW_STATUS_GONE) {
-        kw_txn_reply_lost(txn, time);
+        kw_txn_reply_lost(txn);
         release(txn, true);
     } else if (txn->status == KW_STATUS_ERROR) {
-        end_with_error(txn, time);
+        end_with_error(txn);
     } else if (txn->status == KW_STATUS_PARKED && kw_txn_counts_attempts(txn)) {
         txn->summary.parked = true;
-        kw_txn_reply_parked(txn, time);
+        kw_txn_reply_parked(txn);
         advance(txn, KW_PHASE_PARKING);
     } else if (txn->status == KW_STATUS_RECORDED) {
         advance(txn, txn->phase);
     } else {
-        repeat(txn, time, MAX_RETRY_DELAY_US);
+        repeat(txn, MAX_RETRY_DELAY_US);
     }
     return false;
 }
 
 /* Returns true, and sets the reply, if the script that has just been suspended must not continue. */
-static bool stops_script(struct kw_txn *txn, const struct kw_txn_time *time) {
+static bool stops_script(struct kw_txn *txn) {
     static const char too_long[] = "The script switched between shards more often than 'cross-slot-max-hops' allows";
     if (txn->killed && !txn->hops.has_written) {
-        kw_txn_reply_error(txn, time, "ERR ", "Script killed by user with SCRIPT KILL...");
+        kw_txn_reply_error(txn, "ERR ", "Script killed by user with SCRIPT KILL...");
         return true;
     }
     KW_ASSERT(txn->hops.cursor < txn->program.command_count);
     bool is_script = txn->program.commands[txn->hops.cursor].kind == KW_TXN_SCRIPT;
     size_t cost = txn->hops.revisits + (txn->hops.segment_count - txn->hops.revisits) / NEW_KEYS_PER_HOP;
     if (!is_script || txn->options.max_hops == 0 || cost <= txn->options.max_hops) return false;
-    kw_txn_reply_error(txn, time, "ERR ", too_long);
+    kw_txn_reply_error(txn, "ERR ", too_long);
     if (txn->hops.has_written) txn->summary.fault = too_long;
     return true;
 }
 
-static void end_reading(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_reading(struct kw_txn *txn) {
     const char *reason = "";
     if (txn->status == KW_STATUS_OK) {
         bool more = txn->program.needs_hops && txn->hops.cursor < txn->program.command_count;
-        bool stops = more && (txn->replied || stops_script(txn, time));
+        bool stops = more && (txn->replied || stops_script(txn));
         if (more && !stops && txn->attempt.can_lock && !prefers_reading(txn)) {
             retry(txn); /* it has found too many keys to watch */
         } else {
@@ -337,21 +337,21 @@ static void end_reading(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (txn->status == KW_STATUS_WRITE) {
         txn->tries_reads = false;
         if (check_locking(txn, &reason) == KW_TXN_LOCKING_UNAVAILABLE)
-            kw_txn_reply_error(txn, time, "CROSSSLOT Cannot write to keys on different shards. ", reason);
+            kw_txn_reply_error(txn, "CROSSSLOT Cannot write to keys on different shards. ", reason);
     }
     txn->failed_reads += txn->status == KW_STATUS_CONFLICT;
-    abort_attempt(txn, time);
+    abort_attempt(txn);
 }
 
-static void end_checking_reads(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_checking_reads(struct kw_txn *txn) {
     if (txn->status != KW_STATUS_OK) {
         txn->failed_reads++;
-        record_conflict(txn, time);
+        record_conflict(txn);
         retry(txn);
     } else if (txn->options.client_watches) {
         advance(txn, KW_PHASE_CHECKING_CLIENT);
     } else {
-        kw_txn_reply_results(txn, time);
+        kw_txn_reply_results(txn);
         advance(txn, KW_PHASE_FINISHED);
     }
 }
@@ -361,27 +361,28 @@ static bool holds_locks(const struct kw_txn *txn) {
     return memcmp(&txn->attempt.locked, &none, sizeof(none)) != 0;
 }
 
-static void end_locking(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_locking(struct kw_txn *txn) {
     bool contended = txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED;
     bool rejected = txn->status >= KW_STATUS_NOMODULE;
     if (txn->status == KW_STATUS_OK && !txn->replied) {
         txn->attempt.distributed = holds_locks(txn);
         advance(txn, txn->options.client_watches ? KW_PHASE_CHECKING_CLIENT : KW_PHASE_BEGINNING);
-    } else if (txn->attempt.has_token && !contended && (rejected || time->now_us - txn->progress_us > TOKEN_WAIT_US)) {
+    } else if (txn->attempt.has_token && !contended &&
+               (rejected || txn->time.now_us - txn->progress_us > TOKEN_WAIT_US)) {
         txn->token_failed = true; /* the problem may be only with the token's shard */
         retry(txn);
     } else {
-        abort_attempt(txn, time);
+        abort_attempt(txn);
     }
 }
 
-static void end_checking_client(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_checking_client(struct kw_txn *txn) {
     if (txn->status != KW_STATUS_OK || txn->replied) {
-        abort_attempt(txn, time);
+        abort_attempt(txn);
     } else if (txn->attempt.locks_home) {
         advance(txn, KW_PHASE_BEGINNING);
     } else {
-        kw_txn_reply_results(txn, time);
+        kw_txn_reply_results(txn);
         advance(txn, KW_PHASE_FINISHED);
     }
 }
@@ -391,20 +392,20 @@ static void end_checking_client(struct kw_txn *txn, const struct kw_txn_time *ti
  * sends one, and never repeats one that was lost. A retry or a recovery first leaves a tombstone in the key's slot.
  * A hop whose attempt may be recorded needs its lock first, too.
  */
-static bool may_lock_in_hop(const struct kw_txn *txn, const struct kw_txn_time *time) {
-    return !txn->crash.is_possible && time->now_us - txn->attempt.started_us < txn->deadline_ms * 1000ULL;
+static bool may_lock_in_hop(const struct kw_txn *txn) {
+    return !txn->crash.is_possible && txn->time.now_us - txn->attempt.started_us < txn->deadline_ms * 1000ULL;
 }
 
 /* Chooses what follows a hop. All coordinators of a transaction must start the next hop at the same key. */
-static void continue_hops(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void continue_hops(struct kw_txn *txn) {
     KW_ASSERT(txn->program.needs_hops);
-    txn->progress_us = time->now_us;
+    txn->progress_us = txn->time.now_us;
     if (txn->hops.cursor == txn->program.command_count) {
-        kw_txn_reply_results(txn, time);
+        kw_txn_reply_results(txn);
         release(txn, txn->hops.locked_on_demand);
         return;
     }
-    if (stops_script(txn, time)) {
+    if (stops_script(txn)) {
         release(txn, true);
         return;
     }
@@ -420,64 +421,64 @@ static void continue_hops(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->hops.locked_on_demand |= !is_locked;
     txn->summary.used_remote |= !is_locked && !(key && txn->has_moved);
     txn->summary.distributed = true;
-    txn->wait.blocked_us = time->now_us;
-    txn->hops.takes_lock = !is_locked && may_lock_in_hop(txn, time);
+    txn->wait.blocked_us = txn->time.now_us;
+    txn->hops.takes_lock = !is_locked && may_lock_in_hop(txn);
     if (txn->hops.takes_lock)
         kw_slot_set_add(&txn->attempt.locked, kw_slot_of_key(txn->hops.entry_key.data, txn->hops.entry_key.len));
     advance(txn, is_locked || txn->hops.takes_lock ? KW_PHASE_HOPPING : KW_PHASE_ACQUIRING);
 }
 
-static void end_beginning(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_beginning(struct kw_txn *txn) {
     if (txn->tries_home && txn->status != KW_STATUS_OK) {
         txn->tries_home = txn->status != KW_STATUS_RESTART && txn->status != KW_STATUS_WRITE;
-        abort_attempt(txn, time); /* even a lost step has changed nothing */
+        abort_attempt(txn); /* even a lost step has changed nothing */
     } else if (txn->status == KW_STATUS_LOST && !txn->attempt.distributed &&
                !(txn->attempt.can_lock && txn->program.needs_hops)) {
-        kw_txn_reply_unless_repeatable(txn, time);
+        kw_txn_reply_unless_repeatable(txn);
         retry(txn);
     } else if (txn->status == KW_STATUS_LOST) {
         advance(txn, KW_PHASE_RESOLVING);
     } else if (txn->status != KW_STATUS_OK) {
-        abort_attempt(txn, time);
+        abort_attempt(txn);
     } else if (!txn->program.needs_hops) {
         txn->attempt.committed = txn->attempt.distributed;
-        txn->progress_us = time->now_us;
+        txn->progress_us = txn->time.now_us;
         if (txn->attempt.committed) kw_slot_set_add(&txn->attempt.locked, txn->home_slot);
         advance(txn, KW_PHASE_APPLYING);
     } else if (txn->attempt.committed && !txn->attempt.distributed) {
-        kw_txn_continue_from_record(txn, time); /* BEGIN was not expected to commit, so it has not been replicated */
+        kw_txn_continue_from_record(txn); /* BEGIN was not expected to commit, so it has not been replicated */
     } else {
-        continue_hops(txn, time);
+        continue_hops(txn);
     }
 }
 
-static void end_resolving(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_resolving(struct kw_txn *txn) {
     /* Without other shards' locks, BEGIN can finish without leaving a record. */
-    bool never_ran = txn->attempt.distributed && time->now_us - txn->attempt.started_us < TOMBSTONE_US;
+    bool never_ran = txn->attempt.distributed && txn->time.now_us - txn->attempt.started_us < TOMBSTONE_US;
     if (txn->recovering) {
-        kw_txn_end_recovery_check(txn, time, txn->retries == 0);
+        kw_txn_end_recovery_check(txn, txn->retries == 0);
     } else if (txn->status == KW_STATUS_COMMITTED) {
-        kw_txn_continue_from_record(txn, time);
+        kw_txn_continue_from_record(txn);
     } else if (txn->status == KW_STATUS_GONE) {
-        kw_txn_reply_lost(txn, time);
+        kw_txn_reply_lost(txn);
         release(txn, false);
     } else if (txn->status == KW_STATUS_ABORTED) {
-        if (!never_ran) kw_txn_reply_unless_repeatable(txn, time);
+        if (!never_ran) kw_txn_reply_unless_repeatable(txn);
         retry(txn);
     } else {
-        repeat(txn, time, MAX_RETRY_DELAY_US);
+        repeat(txn, MAX_RETRY_DELAY_US);
     }
 }
 
 /* A failover can lose a tentative, unreplicated lock. Confirming it distinguishes that from a finished transaction. */
-static void end_hopping(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_hopping(struct kw_txn *txn) {
     bool is_lost = txn->status == KW_STATUS_LOST && txn->hops.takes_lock;
     if (is_lost || (txn->status == KW_STATUS_GONE && txn->hops.locked_on_demand && !txn->hops.at_home)) {
         txn->hops.was_lost |= is_lost;
         txn->hops.takes_lock = false;
         advance(txn, KW_PHASE_ACQUIRING);
-    } else if (succeeded(txn, time)) {
-        continue_hops(txn, time);
+    } else if (succeeded(txn)) {
+        continue_hops(txn);
     }
 }
 
@@ -488,9 +489,9 @@ static void swap(struct kw_str *a, struct kw_str *b) {
 }
 
 /* After a failover, or next to another coordinator, the copy can be at another cursor. Reading continues there. */
-static void end_copying(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_copying(struct kw_txn *txn) {
     struct kw_txn_copy *copy = txn->hops.copy;
-    if (!succeeded(txn, time)) return;
+    if (!succeeded(txn)) return;
     const struct kw_arg stored = {copy->stored.data, copy->stored.len}, expected = {copy->to.data, copy->to.len};
     if (copy->has_part && kw_txn_cursor_has_ended(&copy->stored)) {
         kw_txn_drop_copy(txn);
@@ -503,27 +504,27 @@ static void end_copying(struct kw_txn *txn, const struct kw_txn_time *time) {
         swap(&copy->part, &copy->next_part);
         copy->has_part = true;
     }
-    continue_hops(txn, time);
+    continue_hops(txn);
 }
 
-static void end_acquiring(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_acquiring(struct kw_txn *txn) {
     txn->hops.acquired = txn->status == KW_STATUS_OK;
     if (txn->hops.acquired) txn->wait.holder[0] = '\0';
-    if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn, time);
+    if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn);
     if (!txn->hops.has_written && (txn->wait.holder_is_parked || (txn->is_outdated && !txn->recovering))) {
         retry(txn);
-    } else if (txn->status == KW_STATUS_CONFLICT && time->now_us - txn->wait.blocked_us > DEADLOCK_CHECK_US) {
-        txn->wait.blocked_us = time->now_us;
+    } else if (txn->status == KW_STATUS_CONFLICT && txn->time.now_us - txn->wait.blocked_us > DEADLOCK_CHECK_US) {
+        txn->wait.blocked_us = txn->time.now_us;
         advance(txn, KW_PHASE_CONFIRMING);
     } else if (txn->status == KW_STATUS_CONFLICT) {
-        repeat(txn, time, MAX_BACKOFF_US);
-    } else if (succeeded(txn, time)) {
+        repeat(txn, MAX_BACKOFF_US);
+    } else if (succeeded(txn)) {
         advance(txn, txn->hops.nonce[0] ? KW_PHASE_CONFIRMING : KW_PHASE_HOPPING);
     }
 }
 
-static void end_confirming(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (!succeeded(txn, time)) return;
+static void end_confirming(struct kw_txn *txn) {
+    if (!succeeded(txn)) return;
     if (txn->hops.acquired || txn->hops.at_home) {
         advance(txn, KW_PHASE_HOPPING);
         return;
@@ -561,44 +562,44 @@ static void end_inspecting(struct kw_txn *txn, bool had_step) {
     }
 }
 
-static void end_releasing(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void end_releasing(struct kw_txn *txn) {
     bool is_home = txn->phase == KW_PHASE_RELEASING_HOME;
     bool done = txn->status == KW_STATUS_OK || (is_home && !kw_slot_set_has(&txn->attempt.locked, txn->home_slot));
     if (!done) txn->reply_us = 0;
     if (!done && (is_home || txn->retries < MAX_RELEASE_RETRIES)) {
-        repeat(txn, time, MAX_RETRY_DELAY_US);
+        repeat(txn, MAX_RETRY_DELAY_US);
     } else if (is_home) {
         advance(txn, KW_PHASE_RELEASING);
     } else if (txn->attempt.retry_after_release && !txn->recovering) {
         txn->attempt.committed = false;
-        schedule_attempt(txn, time);
+        schedule_attempt(txn);
     } else {
         advance(txn, KW_PHASE_FINISHED);
     }
 }
 
-static void end_phase(struct kw_txn *txn, const struct kw_txn_time *time, bool had_step) {
+static void end_phase(struct kw_txn *txn, bool had_step) {
     KW_ASSERT(txn->outstanding == 0 && !txn->unsent);
     switch (txn->phase) {
-    case KW_PHASE_STARTING: start_attempt(txn, time); break;
-    case KW_PHASE_READING: end_reading(txn, time); break;
-    case KW_PHASE_CHECKING_READS: end_checking_reads(txn, time); break;
-    case KW_PHASE_LOCKING: end_locking(txn, time); break;
-    case KW_PHASE_CHECKING_CLIENT: end_checking_client(txn, time); break;
-    case KW_PHASE_BEGINNING: end_beginning(txn, time); break;
-    case KW_PHASE_RESOLVING: end_resolving(txn, time); break;
+    case KW_PHASE_STARTING: start_attempt(txn); break;
+    case KW_PHASE_READING: end_reading(txn); break;
+    case KW_PHASE_CHECKING_READS: end_checking_reads(txn); break;
+    case KW_PHASE_LOCKING: end_locking(txn); break;
+    case KW_PHASE_CHECKING_CLIENT: end_checking_client(txn); break;
+    case KW_PHASE_BEGINNING: end_beginning(txn); break;
+    case KW_PHASE_RESOLVING: end_resolving(txn); break;
     case KW_PHASE_APPLYING:
-        if (!succeeded(txn, time)) break;
-        kw_txn_reply_results(txn, time);
+        if (!succeeded(txn)) break;
+        kw_txn_reply_results(txn);
         release(txn, false);
         break;
-    case KW_PHASE_HOPPING: end_hopping(txn, time); break;
-    case KW_PHASE_COPYING: end_copying(txn, time); break;
-    case KW_PHASE_ACQUIRING: end_acquiring(txn, time); break;
-    case KW_PHASE_CONFIRMING: end_confirming(txn, time); break;
+    case KW_PHASE_HOPPING: end_hopping(txn); break;
+    case KW_PHASE_COPYING: end_copying(txn); break;
+    case KW_PHASE_ACQUIRING: end_acquiring(txn); break;
+    case KW_PHASE_CONFIRMING: end_confirming(txn); break;
     case KW_PHASE_INSPECTING: end_inspecting(txn, had_step); break;
     case KW_PHASE_RELEASING_HOME:
-    case KW_PHASE_RELEASING: end_releasing(txn, time); break;
+    case KW_PHASE_RELEASING: end_releasing(txn); break;
     case KW_PHASE_PURGING:
     case KW_PHASE_PARKING: /* a recovery parks the locks that this has missed */
     case KW_PHASE_FINISHED: advance(txn, KW_PHASE_FINISHED); break;
@@ -615,6 +616,7 @@ struct kw_txn *kw_txn_create(struct kw_txn_program *program, const struct kw_txn
     txn->program = *program;
     *program = (struct kw_txn_program){0};
     txn->options = *options;
+    txn->time = *time;
     txn->since_ms = time->wall_ms;
     txn->attempt.started_us = txn->progress_us = time->now_us;
     txn->renew_us = time->now_us + RENEW_US;
@@ -684,14 +686,14 @@ static bool needs_heartbeat(const struct kw_txn *txn) {
 /* A BEGIN in flight would leave the outcome in doubt, so one that starts just before the timeout gets time to fail. */
 static uint64_t timeout_us(const struct kw_txn *txn) {
     if (txn->replied || txn->reply.len) return UINT64_MAX;
-    uint64_t limit_us = txn->options.timeout_us, due_us = txn->progress_us + limit_us + txn->paused_us;
+    uint64_t limit_us = txn->options.timeout_us, due_us = txn->progress_us + limit_us + txn->time.paused_us;
     uint64_t grace_us = txn->attempt.started_us + (limit_us < RETRY_GRACE_US ? limit_us : RETRY_GRACE_US);
     return txn->phase == KW_PHASE_BEGINNING && txn->planned && grace_us > due_us ? grace_us : due_us;
 }
 
 struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_time *time) {
-    txn->paused_us = time->paused_us;
-    if (txn->abandoned || time->now_us >= timeout_us(txn)) kw_txn_reply_timeout(txn, time);
+    txn->time = *time;
+    if (txn->abandoned || time->now_us >= timeout_us(txn)) kw_txn_reply_timeout(txn);
     if (txn->abandoned) {
         if (txn->outstanding == 0) advance(txn, KW_PHASE_FINISHED);
         return NULL;
@@ -703,8 +705,8 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
         txn->status = KW_STATUS_OK;
         txn->wait.holder_is_parked = false;
         txn->crash.is_possible |= txn->attempt.committed && time->now_us >= txn->crash.alone_until_us;
-        kw_txn_plan_steps(txn, time);
-        if (!txn->unsent) end_phase(txn, time, false);
+        kw_txn_plan_steps(txn);
+        if (!txn->unsent) end_phase(txn, false);
     }
     struct kw_txn_step *step = txn->unsent;
     if (step) {
@@ -717,18 +719,18 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
     return step ? &step->call : NULL;
 }
 
-static void finish_step(struct kw_txn *txn, struct kw_txn_step *step, enum kw_txn_status status,
-                        const struct kw_txn_time *time) {
+static void finish_step(struct kw_txn *txn, struct kw_txn_step *step, enum kw_txn_status status) {
     KW_ASSERT(txn->outstanding > 0);
     kw_txn_step_free(step);
     if (status > txn->status) txn->status = status;
     txn->summary.stale_topology = status == KW_STATUS_MOVED;
-    if (--txn->outstanding == 0 && !txn->unsent) end_phase(txn, time, true);
+    if (--txn->outstanding == 0 && !txn->unsent) end_phase(txn, true);
 }
 
 void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outcome outcome,
                        const struct kw_arg *reply, const struct kw_txn_time *time) {
     struct kw_txn_step *step = KW_CONTAINER_OF(call, struct kw_txn_step, call);
+    txn->time = *time;
     if (step == txn->renewal) {
         if (outcome == KW_TXN_REPLIED && kw_txn_is_success(reply) && time->now_us < txn->crash.alone_until_us)
             txn->crash.alone_until_us = txn->renew_us + (KW_TXN_HEARTBEAT_TIMEOUT_US - RENEW_US);
@@ -736,14 +738,14 @@ void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn
         kw_txn_step_free(step);
         return;
     }
-    finish_step(txn, step, kw_txn_record_outcome(txn, step, outcome, reply, time), time);
+    finish_step(txn, step, kw_txn_record_outcome(txn, step, outcome, reply));
 }
 
 void kw_txn_on_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged,
                           const struct kw_txn_time *time) {
     KW_ASSERT(call->kind == KW_TXN_CALL_VALIDATE_READS || call->kind == KW_TXN_CALL_VALIDATE_CLIENT);
-    finish_step(txn, KW_CONTAINER_OF(call, struct kw_txn_step, call), unchanged ? KW_STATUS_OK : KW_STATUS_CHANGED,
-                time);
+    txn->time = *time;
+    finish_step(txn, KW_CONTAINER_OF(call, struct kw_txn_step, call), unchanged ? KW_STATUS_OK : KW_STATUS_CHANGED);
 }
 
 enum kw_txn_script_state kw_txn_script_state(const struct kw_txn *txn) {

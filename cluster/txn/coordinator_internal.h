@@ -147,6 +147,7 @@ struct kw_txn {
     char id[KW_TXN_ID_SIZE];
     long long since_ms; /* its start, which is its priority for reservations */
     uint64_t random;
+    struct kw_txn_time time; /* of the latest call or outcome */
 
     /* The current phase. */
     enum kw_txn_phase phase;
@@ -183,7 +184,6 @@ struct kw_txn {
     /* Liveness and the client. */
     struct kw_txn_step *renewal; /* the outstanding heartbeat, if any */
     uint64_t renew_us, progress_us, reply_us;
-    uint64_t paused_us;  /* of the latest kw_txn_time */
     struct kw_str reply; /* owned; empty until it is known */
     bool replied;
     bool killed, abandoned; /* see kw_txn_kill() and kw_txn_abandon() */
@@ -222,13 +222,13 @@ void kw_txn_rewind_hops(struct kw_txn_hops *hops);
 void kw_txn_drop_copy(struct kw_txn *txn);
 
 /* Continues from the transaction record alone, without the reply to BEGIN. */
-void kw_txn_continue_from_record(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_continue_from_record(struct kw_txn *txn);
 
 /* Ends a recovery's KW_PHASE_RESOLVING. */
-void kw_txn_end_recovery_check(struct kw_txn *txn, const struct kw_txn_time *time, bool first_check);
+void kw_txn_end_recovery_check(struct kw_txn *txn, bool first_check);
 
 /* Writes the ID of a new attempt. module/txn/steps_internal.h describes it. */
-void kw_txn_set_id(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_set_id(struct kw_txn *txn);
 
 bool kw_txn_spans_shards(const struct kw_txn *txn);
 /* The home shard's keys are not locked before BEGIN, so their slots can migrate in the meantime. */
@@ -241,7 +241,7 @@ void kw_txn_find_prefix(struct kw_txn *txn);
 void kw_txn_cover_key(struct kw_txn *txn, struct kw_arg key);
 
 /* Creates the steps of the current phase in txn->unsent. There may be none. */
-void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_plan_steps(struct kw_txn *txn);
 
 /* Creates the steps that release the locks that it is known to hold, in any phase. */
 void kw_txn_plan_release(struct kw_txn *txn);
@@ -253,8 +253,7 @@ void kw_txn_step_free(struct kw_txn_step *step);
 
 /* Records a step's outcome in the state, and returns its status. The arguments are those of kw_txn_on_outcome(). */
 enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn_step *step,
-                                         enum kw_txn_outcome outcome, const struct kw_arg *reply,
-                                         const struct kw_txn_time *time);
+                                         enum kw_txn_outcome outcome, const struct kw_arg *reply);
 
 /* Gives each command that was added to the program an empty entry in txn->replies, which has `count` so far. */
 void kw_txn_grow_replies(struct kw_txn *txn, size_t count);
@@ -268,25 +267,25 @@ const char *kw_txn_lock_failure(enum kw_txn_status status);
 /* The following functions set the client's reply, unless it already has one. */
 
 /* Replies with the commands' results, or like kw_txn_reply_lost() if one of them is missing. */
-void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_reply_results(struct kw_txn *txn);
 
 /* Replies with an error that consists of `prefix` and `text`. */
-void kw_txn_reply_error(struct kw_txn *txn, const struct kw_txn_time *time, const char *prefix, const char *text);
+void kw_txn_reply_error(struct kw_txn *txn, const char *prefix, const char *text);
 
 /* Replies with the node's error in txn->detail. */
-void kw_txn_reply_node_error(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_reply_node_error(struct kw_txn *txn);
 
 /* Replies with EXEC's null. */
-void kw_txn_reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_reply_watch_failed(struct kw_txn *txn);
 
 /* Replies with INDOUBT for a transaction that may have run. A read-only one gets no reply, so it can be retried. */
-void kw_txn_reply_unless_repeatable(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_reply_unless_repeatable(struct kw_txn *txn);
 
 /* Likewise for a committed transaction whose results are lost. The caller must release the locks next. */
-void kw_txn_reply_lost(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_reply_lost(struct kw_txn *txn);
 
 /* Reports that this transaction has been parked, or else that wait.holder has. */
-void kw_txn_reply_parked(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_reply_parked(struct kw_txn *txn);
 
 /* Replies with the error for 'request-timeout', without waiting for the locks to be released. */
-void kw_txn_reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time);
+void kw_txn_reply_timeout(struct kw_txn *txn);

@@ -7,9 +7,9 @@
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator_internal.h"
 
-void kw_txn_continue_from_record(struct kw_txn *txn, const struct kw_txn_time *time) {
+void kw_txn_continue_from_record(struct kw_txn *txn) {
     txn->attempt.committed = txn->attempt.can_lock = true;
-    txn->progress_us = time->now_us;
+    txn->progress_us = txn->time.now_us;
     kw_txn_rewind_hops(&txn->hops);
     kw_slot_set_add(&txn->attempt.locked, txn->home_slot);
     if (txn->attempt.has_token)
@@ -20,7 +20,7 @@ void kw_txn_continue_from_record(struct kw_txn *txn, const struct kw_txn_time *t
     kw_txn_enter(txn, txn->program.needs_hops ? KW_PHASE_HOPPING : KW_PHASE_APPLYING, 0);
 }
 
-void kw_txn_end_recovery_check(struct kw_txn *txn, const struct kw_txn_time *time, bool first_check) {
+void kw_txn_end_recovery_check(struct kw_txn *txn, bool first_check) {
     if (txn->status == KW_STATUS_ABORTED || txn->status == KW_STATUS_GONE) {
         kw_txn_enter(txn, KW_PHASE_PURGING, 0);
     } else if (txn->status != KW_STATUS_COMMITTED) {
@@ -28,11 +28,11 @@ void kw_txn_end_recovery_check(struct kw_txn *txn, const struct kw_txn_time *tim
         kw_txn_enter(txn, KW_PHASE_FINISHED, 0); /* the sweeper tries again */
     } else if (txn->takes_over) {
         txn->summary.recovered = true;
-        kw_txn_continue_from_record(txn, time);
+        kw_txn_continue_from_record(txn);
     } else {
         txn->takes_over = !first_check;
         txn->retries++;
-        kw_txn_enter(txn, KW_PHASE_RESOLVING, first_check ? time->now_us + KW_TXN_HEARTBEAT_TIMEOUT_US : 0);
+        kw_txn_enter(txn, KW_PHASE_RESOLVING, first_check ? txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US : 0);
     }
 }
 
@@ -60,7 +60,7 @@ struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *pro
     txn->summary.attempts = 1;
     txn->since_ms = time->wall_ms;
     txn->crash.alone_until_us = time->now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
-    kw_txn_continue_from_record(txn, time);
+    kw_txn_continue_from_record(txn);
     return txn;
 }
 

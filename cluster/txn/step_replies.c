@@ -295,8 +295,7 @@ static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *re
     return is_final ? KW_STATUS_ERROR : KW_STATUS_MOVED;
 }
 
-static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_step *step, const struct kw_arg *reply,
-                                     const struct kw_txn_time *time) {
+static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_step *step, const struct kw_arg *reply) {
     static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
     if (kw_starts_with(reply->data, reply->len, "-")) return take_error(txn, reply);
     if (kw_starts_with(reply->data, reply->len, "_") || kw_starts_with(reply->data, reply->len, "*-1"))
@@ -316,7 +315,7 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
     } else if (status == KW_STATUS_QUEUED) {
         txn->crash.is_possible = true; /* another coordinator may have sent the step */
     } else if (status == KW_STATUS_LATE) {
-        txn->skew_ms = kw_resp_take_integer(reader) - time->wall_ms;
+        txn->skew_ms = kw_resp_take_integer(reader) - txn->time.wall_ms;
     } else if (status == KW_STATUS_RESTART && !txn->tries_home) {
         take_restart(txn, reader);
     } else if (status == KW_STATUS_COMMITTED) {
@@ -360,13 +359,12 @@ static void report_conflict(const struct kw_txn *txn, const struct kw_txn_step *
 }
 
 enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn_step *step,
-                                         enum kw_txn_outcome outcome, const struct kw_arg *reply,
-                                         const struct kw_txn_time *time) {
+                                         enum kw_txn_outcome outcome, const struct kw_arg *reply) {
     struct kw_txn_reply *first = kw_txn_counts_attempts(txn) ? kw_txn_first_reply(txn, step) : NULL;
     enum kw_txn_status status = KW_STATUS_LOST;
     if (outcome == KW_TXN_UNANSWERED && step->call.runs_commands) take_silence(txn, first && first->is_recorded);
     if (outcome == KW_TXN_REPLIED) {
-        status = take_reply(txn, step, reply, time);
+        status = take_reply(txn, step, reply);
     } else if (outcome == KW_TXN_NOT_SENT) {
         status = reply ? take_error(txn, reply) : KW_STATUS_MOVED;
     } else {
@@ -384,21 +382,21 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
 enum { RELEASE_WAIT_US = 100 * 1000 }; /* how long the reply waits for the locks to be released */
 
 /* Returns the buffer for the reply, or NULL if the client already has one. */
-static struct kw_str *open_reply(struct kw_txn *txn, const struct kw_txn_time *time) {
+static struct kw_str *open_reply(struct kw_txn *txn) {
     if (txn->reply.len || txn->replied) return NULL;
-    txn->reply_us = time->now_us + RELEASE_WAIT_US;
+    txn->reply_us = txn->time.now_us + RELEASE_WAIT_US;
     return &txn->reply;
 }
 
-void kw_txn_reply_error(struct kw_txn *txn, const struct kw_txn_time *time, const char *prefix, const char *text) {
-    struct kw_str *reply = open_reply(txn, time);
+void kw_txn_reply_error(struct kw_txn *txn, const char *prefix, const char *text) {
+    struct kw_str *reply = open_reply(txn);
     if (reply) kw_str_resp_error(reply, "%s%s", prefix, text);
 }
 
-void kw_txn_reply_unless_repeatable(struct kw_txn *txn, const struct kw_txn_time *time) {
+void kw_txn_reply_unless_repeatable(struct kw_txn *txn) {
     if (!kw_txn_program_may_write(&txn->program)) return;
     kw_txn_reply_error(
-        txn, time, "INDOUBT ",
+        txn, "INDOUBT ",
         "A node failed, or its replicas did not confirm in time. The transaction may or may not have run.");
 }
 
@@ -410,28 +408,27 @@ static bool is_irrevocable(const struct kw_txn *txn) {
     return !txn->program.needs_hops || (txn->hops.count > 0 && txn->hops.has_written);
 }
 
-void kw_txn_reply_lost(struct kw_txn *txn, const struct kw_txn_time *time) {
+void kw_txn_reply_lost(struct kw_txn *txn) {
     if (!kw_txn_program_may_write(&txn->program)) {
         txn->attempt.retry_after_release = true;
     } else if (is_irrevocable(txn)) {
         kw_txn_reply_error(
-            txn, time, "INDOUBT ",
+            txn, "INDOUBT ",
             "The transaction was committed, but its reply was lost in a failover or recovery. Do not repeat it.");
     } else {
-        kw_txn_reply_unless_repeatable(txn, time);
+        kw_txn_reply_unless_repeatable(txn);
     }
 }
 
 /* Redis rejects a transaction above maxmemory before it starts. */
-void kw_txn_reply_node_error(struct kw_txn *txn, const struct kw_txn_time *time) {
+void kw_txn_reply_node_error(struct kw_txn *txn) {
     txn->detail.data[strcspn(txn->detail.data, "\r")] = '\0';
     bool discarded = txn->program.is_multi && kw_starts_with(txn->detail.data, txn->detail.len, "-OOM ");
-    kw_txn_reply_error(txn, time, discarded ? "EXECABORT Transaction discarded because of: " : "",
-                       txn->detail.data + 1);
+    kw_txn_reply_error(txn, discarded ? "EXECABORT Transaction discarded because of: " : "", txn->detail.data + 1);
 }
 
-void kw_txn_reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *time) {
-    struct kw_str *reply = open_reply(txn, time);
+void kw_txn_reply_watch_failed(struct kw_txn *txn) {
+    struct kw_str *reply = open_reply(txn);
     if (reply) kw_str_resp_null_array(reply, txn->program.resp);
 }
 
@@ -450,14 +447,14 @@ bool kw_txn_append_results(const struct kw_txn *txn, size_t first, size_t count,
     return true;
 }
 
-void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
+void kw_txn_reply_results(struct kw_txn *txn) {
     size_t count = txn->program.command_count - txn->program.deferred_count;
     txn->summary.read_at_home = txn->hops.count == 1 && !txn->hops.has_written;
     if (!has_results(txn, 0, count)) {
-        kw_txn_reply_lost(txn, time);
+        kw_txn_reply_lost(txn);
         return;
     }
-    struct kw_str *reply = open_reply(txn, time);
+    struct kw_str *reply = open_reply(txn);
     if (reply && txn->program.is_multi) kw_str_resp_array(reply, count);
     for (const struct kw_txn_reply *result = txn->replies; result < txn->replies + count; result++) {
         const char *bytes = txn->reply_bytes.data + result->offset;
@@ -467,8 +464,8 @@ void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->summary.ran = !txn->summary.invalid_script;
 }
 
-void kw_txn_reply_parked(struct kw_txn *txn, const struct kw_txn_time *time) {
-    struct kw_str *reply = open_reply(txn, time);
+void kw_txn_reply_parked(struct kw_txn *txn) {
+    struct kw_str *reply = open_reply(txn);
     if (!reply) return;
     if (txn->summary.parked) {
         kw_str_resp_error(reply,
@@ -488,26 +485,26 @@ void kw_txn_reply_parked(struct kw_txn *txn, const struct kw_txn_time *time) {
     }
 }
 
-void kw_txn_reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time) {
+void kw_txn_reply_timeout(struct kw_txn *txn) {
     bool began =
         (txn->phase == KW_PHASE_BEGINNING && txn->planned && !txn->tries_home) || txn->phase == KW_PHASE_RESOLVING;
     bool committed = txn->attempt.committed && !txn->attempt.retry_after_release,
          may_write = kw_txn_program_may_write(&txn->program);
     if (may_write && committed && is_irrevocable(txn)) {
         kw_txn_reply_error(
-            txn, time, "INDOUBT ",
+            txn, "INDOUBT ",
             "The transaction was committed, but did not finish within 'request-timeout'. It will finish when "
             "its shards are available. Do not repeat it.");
     } else if (may_write && (began || committed)) {
-        kw_txn_reply_error(txn, time, "INDOUBT ",
+        kw_txn_reply_error(txn, "INDOUBT ",
                            "A node did not respond within 'request-timeout'. The transaction may or may not have run.");
     } else if (txn->last_error.len) {
         kw_str_clear(&txn->detail);
         kw_str_append(&txn->detail, txn->last_error.data, txn->last_error.len);
-        kw_txn_reply_node_error(txn, time);
+        kw_txn_reply_node_error(txn);
     } else {
         kw_txn_reply_error(
-            txn, time, "TIMEOUT ",
+            txn, "TIMEOUT ",
             "The keys were locked or unavailable for longer than 'request-timeout'. Nothing was changed.");
     }
     txn->reply_us = 0;

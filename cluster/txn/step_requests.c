@@ -93,12 +93,13 @@ void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot) {
     kw_str_append_text(out, "}locks");
 }
 
-void kw_txn_set_id(struct kw_txn *txn, const struct kw_txn_time *time) {
+void kw_txn_set_id(struct kw_txn *txn) {
     char length[16] = "";
     if (txn->deadline_ms != KW_TXN_DEADLINE_MS) snprintf(length, sizeof(length), "+%u", txn->deadline_ms);
     int token = !txn->attempt.has_token ? 'N' : txn->attempt.token_len ? 'P' : 'T';
-    int len = snprintf(txn->id, sizeof(txn->id), "%lld-%u-%c-%s.%u%s", time->wall_ms + txn->skew_ms + txn->deadline_ms,
-                       txn->home_slot, token, txn->options.name, txn->summary.attempts, length);
+    int len =
+        snprintf(txn->id, sizeof(txn->id), "%lld-%u-%c-%s.%u%s", txn->time.wall_ms + txn->skew_ms + txn->deadline_ms,
+                 txn->home_slot, token, txn->options.name, txn->summary.attempts, length);
     KW_ASSERT(len < KW_TXN_ID_SIZE);
 }
 
@@ -648,7 +649,7 @@ void kw_txn_plan_release(struct kw_txn *txn) {
     }
 }
 
-void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
+void kw_txn_plan_steps(struct kw_txn *txn) {
     KW_ASSERT(!txn->unsent && txn->outstanding == 0);
     switch (txn->phase) {
     case KW_PHASE_READING: plan_read(txn); break;
@@ -673,7 +674,8 @@ void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
     case KW_PHASE_STARTING:
     case KW_PHASE_FINISHED: break;
     }
-    bool contested = txn->crash.is_possible || txn->retries || time->now_us - txn->attempt.started_us > UNCONTESTED_US;
+    bool contested =
+        txn->crash.is_possible || txn->retries || txn->time.now_us - txn->attempt.started_us > UNCONTESTED_US;
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         step->call.needs_barrier |= contested || txn->options.durable;
     }
