@@ -719,14 +719,6 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
     return step ? &step->call : NULL;
 }
 
-static void finish_step(struct kw_txn *txn, struct kw_txn_step *step, enum kw_txn_status status) {
-    KW_ASSERT(txn->outstanding > 0);
-    kw_txn_step_free(step);
-    if (status > txn->status) txn->status = status;
-    txn->summary.stale_topology = status == KW_STATUS_MOVED;
-    if (--txn->outstanding == 0 && !txn->unsent) end_phase(txn, true);
-}
-
 void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outcome outcome,
                        const struct kw_arg *reply, const struct kw_txn_time *time) {
     struct kw_txn_step *step = KW_CONTAINER_OF(call, struct kw_txn_step, call);
@@ -738,14 +730,12 @@ void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn
         kw_txn_step_free(step);
         return;
     }
-    finish_step(txn, step, kw_txn_record_outcome(txn, step, outcome, reply));
-}
-
-void kw_txn_on_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged,
-                          const struct kw_txn_time *time) {
-    KW_ASSERT(call->kind == KW_TXN_CALL_VALIDATE_READS || call->kind == KW_TXN_CALL_VALIDATE_CLIENT);
-    txn->time = *time;
-    finish_step(txn, KW_CONTAINER_OF(call, struct kw_txn_step, call), unchanged ? KW_STATUS_OK : KW_STATUS_CHANGED);
+    KW_ASSERT(txn->outstanding > 0);
+    enum kw_txn_status status = kw_txn_record_outcome(txn, step, outcome, reply);
+    kw_txn_step_free(step);
+    if (status > txn->status) txn->status = status;
+    txn->summary.stale_topology = status == KW_STATUS_MOVED;
+    if (--txn->outstanding == 0 && !txn->unsent) end_phase(txn, true);
 }
 
 enum kw_txn_script_state kw_txn_script_state(const struct kw_txn *txn) {

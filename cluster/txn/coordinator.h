@@ -69,8 +69,8 @@ struct kw_txn_options {
 enum kw_txn_call_kind {
     KW_TXN_CALL_SCRIPT,
     KW_TXN_CALL_GUARDED_SCRIPT, /* in a MULTI on the connection that has the client's watches; EXEC's null is a reply */
-    KW_TXN_CALL_VALIDATE_READS, /* checks this attempt's watches; see kw_txn_on_validation() */
-    KW_TXN_CALL_VALIDATE_CLIENT, /* checks the client's watches likewise */
+    KW_TXN_CALL_VALIDATE_READS, /* checks this attempt's watches */
+    KW_TXN_CALL_VALIDATE_CLIENT, /* checks the client's watches */
 };
 
 /* A step for the primary that owns `slot`. It is valid until its outcome is reported. */
@@ -93,6 +93,8 @@ enum kw_txn_outcome {
     KW_TXN_NOT_SENT,   /* no node is available */
     KW_TXN_LOST,       /* it may have run, and its writes may not survive a failover */
     KW_TXN_UNANSWERED, /* likewise, and the node may have died while it ran the step */
+    KW_TXN_UNCHANGED,  /* a validation has this outcome or the next */
+    KW_TXN_CHANGED,    /* a watched key was or may have been modified */
 };
 
 /* Progress so far, for statistics and script profiling. */
@@ -158,9 +160,6 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
 /* Reports a call's outcome, exactly once. `reply` is the node's reply, or an optional error with KW_TXN_NOT_SENT. */
 void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outcome outcome,
                        const struct kw_arg *reply, const struct kw_txn_time *time);
-
-/* Reports a validation's outcome instead. `unchanged` is false if a key was or may have been modified. */
-void kw_txn_on_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged, const struct kw_txn_time *time);
 
 /* Whether a transaction is in the middle of a script that has continued on another shard. */
 enum kw_txn_script_state { KW_TXN_NO_SCRIPT, KW_TXN_SCRIPT_KILLABLE, KW_TXN_SCRIPT_HAS_WRITTEN };

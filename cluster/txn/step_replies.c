@@ -367,6 +367,9 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
         status = take_reply(txn, step, reply);
     } else if (outcome == KW_TXN_NOT_SENT) {
         status = reply ? take_error(txn, reply) : KW_STATUS_MOVED;
+    } else if (outcome == KW_TXN_UNCHANGED || outcome == KW_TXN_CHANGED) {
+        KW_ASSERT(step->call.kind == KW_TXN_CALL_VALIDATE_READS || step->call.kind == KW_TXN_CALL_VALIDATE_CLIENT);
+        status = outcome == KW_TXN_UNCHANGED ? KW_STATUS_OK : KW_STATUS_CHANGED;
     } else {
         take_loss(txn, step);
     }

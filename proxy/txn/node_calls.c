@@ -185,11 +185,8 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
         kw_written_add(&pipeline->written, transfer->call->slot);
     }
     struct kw_txn_time time = kw_txn_now(run->scheduler->worker);
-    if (transfer->state == KW_TRANSFER_VALIDATING) {
-        kw_txn_on_validation(run->txn, transfer->call, transfer->unchanged, &time);
-    } else {
-        kw_txn_on_outcome(run->txn, transfer->call, outcome, reply, &time);
-    }
+    if (transfer->state == KW_TRANSFER_VALIDATING) outcome = transfer->unchanged ? KW_TXN_UNCHANGED : KW_TXN_CHANGED;
+    kw_txn_on_outcome(run->txn, transfer->call, outcome, reply, &time);
     if (kw_txn_summary_of(run->txn)->stale_topology) kw_server_refresh_topology(run->scheduler->worker->server);
     kw_txn_run_wake(run);
     kw_free(transfer->reply);

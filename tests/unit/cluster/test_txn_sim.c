@@ -727,7 +727,7 @@ static void deliver(struct message *message) {
     }
     if (!run->crashed) cancel_at_random(run, 3);
     if (message->call->kind == KW_TXN_CALL_VALIDATE_READS) {
-        kw_txn_on_validation(run->txn, message->call, message->reply.len > 0, &time);
+        kw_txn_on_outcome(run->txn, message->call, message->reply.len ? KW_TXN_UNCHANGED : KW_TXN_CHANGED, NULL, &time);
     } else {
         enum kw_txn_outcome lost =
             message->is_unconfirmed || sabotage == SILENCE_IGNORED ? KW_TXN_LOST : KW_TXN_UNANSWERED;
