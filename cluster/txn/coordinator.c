@@ -413,18 +413,15 @@ static void continue_hops(struct kw_txn *txn) {
         advance(txn, KW_PHASE_COPYING);
         return;
     }
-    const struct kw_txn_key *key =
-        txn->hops.at_home ? NULL
-                          : kw_txn_program_find_key(
-                                &txn->program, &(struct kw_arg){txn->hops.entry_key.data, txn->hops.entry_key.len});
+    struct kw_arg entry = kw_txn_entry_key(txn);
+    const struct kw_txn_key *key = txn->hops.at_home ? NULL : kw_txn_program_find_key(&txn->program, entry);
     bool is_locked = txn->hops.at_home || txn->hops.acquired || (key && key->declared);
     txn->hops.locked_on_demand |= !is_locked;
     txn->summary.used_remote |= !is_locked && !(key && txn->has_moved);
     txn->summary.distributed = true;
     txn->wait.blocked_us = txn->time.now_us;
     txn->hops.takes_lock = !is_locked && may_lock_in_hop(txn);
-    if (txn->hops.takes_lock)
-        kw_slot_set_add(&txn->attempt.locked, kw_slot_of_key(txn->hops.entry_key.data, txn->hops.entry_key.len));
+    if (txn->hops.takes_lock) kw_slot_set_add(&txn->attempt.locked, kw_slot_of_key(entry.data, entry.len));
     advance(txn, is_locked || txn->hops.takes_lock ? KW_PHASE_HOPPING : KW_PHASE_ACQUIRING);
 }
 

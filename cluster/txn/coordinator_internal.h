@@ -194,6 +194,10 @@ static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
     return txn->options.cluster.shard_of(txn->options.cluster.ctx, slot);
 }
 
+static inline struct kw_arg kw_txn_entry_key(const struct kw_txn *txn) {
+    return (struct kw_arg){txn->hops.entry_key.data, txn->hops.entry_key.len};
+}
+
 /* Returns true in the phases that run commands after the commit point. */
 static inline bool kw_txn_counts_attempts(const struct kw_txn *txn) {
     return txn->phase == KW_PHASE_APPLYING || txn->phase == KW_PHASE_HOPPING;

@@ -43,19 +43,18 @@ void kw_txn_program_deinit(struct kw_txn_program *program) {
     *program = (struct kw_txn_program){0};
 }
 
-struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, const struct kw_arg *name) {
-    struct kw_table_node *node = kw_table_find(&program->key_index, name->data, name->len);
+struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, struct kw_arg name) {
+    struct kw_table_node *node = kw_table_find(&program->key_index, name.data, name.len);
     return node ? KW_CONTAINER_OF(node, struct kw_txn_key, node) : NULL;
 }
 
-struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, const struct kw_arg *name) {
+struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, struct kw_arg name) {
     struct kw_txn_key *key = kw_txn_program_find_key(program, name);
     if (key) return key;
-    key = kw_calloc(1, sizeof(*key) + name->len);
-    key->slot = (uint16_t)kw_slot_of_key(name->data, name->len);
-    key->len = name->len;
-    memcpy(key->name, name->data, name->len);
-    kw_table_add(&program->key_index, &key->node, key->name, key->len);
+    key = kw_calloc(1, sizeof(*key) + name.len);
+    key->slot = (uint16_t)kw_slot_of_key(name.data, name.len);
+    key->name = (struct kw_arg){memcpy(key + 1, name.data, name.len), name.len};
+    kw_table_add(&program->key_index, &key->node, key->name.data, name.len);
     program->keys = grow(program->keys, program->key_count, sizeof(struct kw_txn_key *));
     program->keys[program->key_count++] = key;
     return key;
@@ -76,7 +75,7 @@ static void end_command(struct kw_txn_program *program, struct kw_txn_command *c
 }
 
 /* Returns true if the key is in the slot of the command's first key. */
-static bool declare_key(struct kw_txn_program *program, struct kw_txn_command *command, const struct kw_arg *name) {
+static bool declare_key(struct kw_txn_program *program, struct kw_txn_command *command, struct kw_arg name) {
     struct kw_txn_key *key = kw_txn_program_add_key(program, name);
     key->declared = true;
     if (command->slot < 0) command->slot = key->slot;
@@ -88,7 +87,7 @@ static void declare_channel(struct kw_txn_program *program, struct kw_txn_comman
                             const struct kw_arg *channel) {
     char name[] = "keyway:{....}channels";
     memcpy(strchr(name, '.'), kw_slot_tag(kw_slot_of_key(channel->data, channel->len)), KW_SLOT_TAG_LEN);
-    (void)declare_key(program, command, &(struct kw_arg){name, sizeof(name) - 1});
+    (void)declare_key(program, command, (struct kw_arg){name, sizeof(name) - 1});
 }
 
 static bool is_move(const struct kw_command *cmd) {
@@ -107,7 +106,7 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     if (argc > 1 && strcmp(cmd->name, "spublish") == 0) {
         declare_channel(program, command, &argv[1]);
     } else {
-        for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, &argv[keys.pos[i]]);
+        for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, argv[keys.pos[i]]);
     }
     kw_key_positions_deinit(&keys);
 
@@ -142,7 +141,7 @@ static void add_script_call(struct kw_txn_program *program, const struct kw_arg 
     struct kw_txn_command *command = begin_command(program, KW_TXN_SCRIPT);
     long long key_count = 0;
     (void)kw_arg_int(&args[0], &key_count);
-    for (size_t i = 1; i < count && (long long)i <= key_count; i++) (void)declare_key(program, command, &args[i]);
+    for (size_t i = 1; i < count && (long long)i <= key_count; i++) (void)declare_key(program, command, args[i]);
     program->script_writes |= !read_only;
     kw_str_resp_array(&program->frames, 2 + count);
     kw_str_resp_text(&program->frames, read_only ? "EVALSHA_RO" : "EVALSHA");
@@ -172,7 +171,7 @@ void kw_txn_program_append(struct kw_txn_program *program, const struct kw_txn_p
     }
     kw_str_append(&program->frames, other->frames.data, other->frames.len);
     for (size_t i = 0; i < other->key_count; i++)
-        kw_txn_program_add_key(program, &(struct kw_arg){other->keys[i]->name, other->keys[i]->len})->declared = true;
+        kw_txn_program_add_key(program, other->keys[i]->name)->declared = true;
     program->writes |= other->writes;
     program->needs_memory |= other->needs_memory;
 }

@@ -29,10 +29,9 @@ struct kw_txn_command {
 struct kw_txn_key {
     struct kw_table_node node;
     uint16_t slot;
-    bool declared; /* by a command, so that every coordinator of the transaction knows it */
-    bool watched;  /* by the current attempt to read without locks */
-    size_t len;
-    char name[];
+    bool declared;      /* by a command, so that every coordinator of the transaction knows it */
+    bool watched;       /* by the current attempt to read without locks */
+    struct kw_arg name; /* allocated with this struct */
 };
 
 struct kw_txn_source {
@@ -87,7 +86,7 @@ static inline bool kw_txn_program_may_write(const struct kw_txn_program *program
 
 /* Returns the name of the first key, borrowed, or an empty string. */
 static inline struct kw_arg kw_txn_program_first_key(const struct kw_txn_program *program) {
-    return program->key_count ? (struct kw_arg){program->keys[0]->name, program->keys[0]->len} : (struct kw_arg){"", 0};
+    return program->key_count ? program->keys[0]->name : (struct kw_arg){"", 0};
 }
 
 /* Appends a command other than a script call. The arguments are copied, and must be contiguous. */
@@ -102,10 +101,10 @@ void kw_txn_program_add_script(struct kw_txn_program *program, const char *sha1,
 void kw_txn_program_add_reply(struct kw_txn_program *program, const struct kw_arg *reply);
 
 /* Adds a key to lock or watch, unless the program has it. Returns the key, which the program owns. */
-struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, const struct kw_arg *name);
+struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, struct kw_arg name);
 
 /* Returns NULL if the program does not have the key. */
-struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, const struct kw_arg *name);
+struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, struct kw_arg name);
 
 /* Appends copies of the commands of `other`. Both programs must be batches. */
 void kw_txn_program_append(struct kw_txn_program *program, const struct kw_txn_program *other);

@@ -119,7 +119,7 @@ static void take_slot_list(struct kw_txn *txn, struct kw_resp_reader *reader, bo
 }
 
 /* Records the key that the first hop needed before making any call. Starting there would have saved that hop. */
-static void record_better_home(struct kw_txn *txn, const struct kw_arg *wanted) {
+static void record_better_home(struct kw_txn *txn, struct kw_arg wanted) {
     const struct kw_txn_key *key = kw_txn_program_find_key(&txn->program, wanted);
     for (size_t i = 0; key && key->declared && i < txn->program.key_count; i++) {
         if (txn->program.keys[i] == key) txn->summary.better_home = i;
@@ -193,8 +193,8 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
         struct kw_arg key = kw_resp_take_string(reader);
         if (i == 0) set_text(&txn->hops.entry_key, &key);
         kw_txn_cover_key(txn, key);
-        if (i == 0 && txn->hops.count == 0 && txn->hops.cursor == 0 && segment.len == 0) record_better_home(txn, &key);
-        if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, &key);
+        if (i == 0 && txn->hops.count == 0 && txn->hops.cursor == 0 && segment.len == 0) record_better_home(txn, key);
+        if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, key);
     }
     txn->hops.count++;
     txn->hops.failures = 0;
@@ -265,7 +265,7 @@ static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
     struct kw_arg name = kw_resp_take_string(reader);
     bool touched_keys = kw_resp_take_integer(reader) > 0, had_keys = txn->program.key_count > 0;
     struct kw_arg obstacle = kw_resp_take_string(reader);
-    unsigned slot = kw_txn_program_add_key(&txn->program, &name)->slot;
+    unsigned slot = kw_txn_program_add_key(&txn->program, name)->slot;
     kw_txn_cover_key(txn, name);
     if (!had_keys && !touched_keys) {
         txn->home_slot = (uint16_t)slot;

@@ -54,7 +54,7 @@ void kw_txn_cover_key(struct kw_txn *txn, struct kw_arg key) {
 void kw_txn_find_prefix(struct kw_txn *txn) {
     txn->prefix = (struct kw_arg){"", 0};
     for (size_t i = 0; i < txn->program.key_count; i++) {
-        struct kw_arg key = {txn->program.keys[i]->name, txn->program.keys[i]->len};
+        struct kw_arg key = txn->program.keys[i]->name;
         if (i == 0) txn->prefix = (struct kw_arg){key.data, key.len < MAX_PREFIX_BYTES ? key.len : MAX_PREFIX_BYTES};
         kw_txn_cover_key(txn, key);
     }
@@ -185,8 +185,8 @@ static void set_flag(struct header *header, const char *name, bool value) {
     kw_str_append(&header->flags, " ", 1);
 }
 
-static void add_key(struct header *header, const char *name, size_t len) {
-    kw_str_resp_bulk(&header->keys, name ? name : "", len);
+static void add_key(struct header *header, struct kw_arg name) {
+    kw_str_resp_bulk(&header->keys, name.data, name.len);
     header->key_count++;
 }
 
@@ -229,7 +229,7 @@ static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct
     struct kw_str name = {0};
     kw_str_append_text(&name, KW_TXN_TOKEN);
     kw_str_append(&name, prefix.data, prefix.len);
-    add_key(header, name.data, name.len);
+    add_key(header, (struct kw_arg){name.data, name.len});
     add_slot(step, token_slot());
     kw_str_deinit(&name);
 }
@@ -239,7 +239,7 @@ static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, s
     for (size_t i = 0; i < txn->program.key_count; i++) {
         const struct kw_txn_key *key = txn->program.keys[i];
         if (kw_txn_shard(txn, key->slot) != step->shard) continue;
-        add_key(header, key->name, key->len);
+        add_key(header, key->name);
         if (adds_slots && (i == 0 || txn->program.keys[i - 1]->slot != key->slot)) add_slot(step, key->slot);
     }
 }
@@ -520,7 +520,7 @@ static void plan_apply(struct kw_txn *txn) {
             const struct kw_txn_key *key = txn->program.keys[i];
             if (!kw_slot_set_has(&pending, key->slot) || kw_txn_shard(txn, key->slot) != step->shard) continue;
             kw_slot_set_remove(&pending, key->slot); /* a slot's locks are released together, so one key suffices */
-            add_key(&header, key->name, key->len);
+            add_key(&header, key->name);
         }
         put_header(step, &header, txn->program.resp);
         put_batch(txn, step);
@@ -532,7 +532,7 @@ static void plan_hop(struct kw_txn *txn) {
     struct kw_txn_step *step = step_for(txn, entry_slot(txn));
     struct header header = command_header(txn, step, "hop");
     txn->hops.window_end = window_end(txn);
-    if (!txn->hops.at_home) add_key(&header, txn->hops.entry_key.data, txn->hops.entry_key.len);
+    if (!txn->hops.at_home) add_key(&header, kw_txn_entry_key(txn));
     if (!txn->hops.locked_on_demand) each_locked_slot(txn, add_slot_to_first_step);
     header.written_keys = txn->hops.written_keys;
     set_flag(&header, "distributed", true);
@@ -555,7 +555,7 @@ static struct kw_txn_step *add_part_step(struct kw_txn *txn, const char *name, c
     struct kw_txn_step *step = new_step(txn, kw_slot_of_key(key->data, key->len));
     struct header header = new_header(txn, name);
     header.written_keys = txn->hops.written_keys;
-    add_key(&header, key->data, key->len);
+    add_key(&header, (struct kw_arg){key->data, key->len});
     put_header(step, &header, txn->program.resp);
     put_bytes(step, cursor->data, cursor->len);
     step->next = txn->unsent;
@@ -582,7 +582,7 @@ static void plan_acquire(struct kw_txn *txn) {
     header.reserve_ms = txn->retries ? ACQUIRE_RESERVE_MS : 0;
     step->call.replicate = txn->recovering || txn->hops.was_lost;
     set_flag(&header, "leaves_tombstone", step->call.replicate);
-    add_key(&header, txn->hops.entry_key.data, txn->hops.entry_key.len);
+    add_key(&header, kw_txn_entry_key(txn));
     add_slot(step, entry_slot(txn));
     put_header(step, &header, txn->program.resp);
     snprintf(txn->hops.nonce, sizeof(txn->hops.nonce), "%s.%llx", txn->options.name, (unsigned long long)txn->random);

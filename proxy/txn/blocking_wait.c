@@ -321,7 +321,7 @@ static void record_affinity(const struct wait *wait) {
     struct kw_txn_program program = {0};
     struct kw_txn_summary summary = {.attempts = wait->failed_pops + 1, .ran = true};
     for (size_t i = 0; i < wait->spec.source_count; i++) {
-        kw_txn_program_add_key(&program, &wait->spec.keys[i])->declared = true;
+        kw_txn_program_add_key(&program, wait->spec.keys[i])->declared = true;
         summary.distributed |= wait->sources[i].key->tracker_id != wait->sources[0].key->tracker_id;
     }
     kw_txn_affinity_record(wait->scheduler, &program, &summary, now_us(wait) - wait->attempt_us);

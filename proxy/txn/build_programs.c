@@ -359,7 +359,7 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
     struct kw_resp_reader keys = kw_resp_reader_over(watched->len ? watched->data : "", watched->len);
     while (kw_resp_peek(&keys)) {
         struct kw_arg key = kw_resp_take_string(&keys);
-        if (!kw_namespace_is_internal(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, &key);
+        if (!kw_namespace_is_internal(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, key);
     }
     job.watches = kw_watch_take_set(&session->pipeline);
     kw_txn_enqueue(&job);
@@ -389,7 +389,7 @@ static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str
         struct kw_key_positions keys;
         kw_key_positions_init(&keys);
         if (cmd) (void)kw_command_keys(cmd, argv, argc, &keys);
-        for (unsigned i = 0; i < keys.count; i++) (void)kw_txn_program_add_key(set, &argv[keys.pos[i]]);
+        for (unsigned i = 0; i < keys.count; i++) (void)kw_txn_program_add_key(set, argv[keys.pos[i]]);
         kw_key_positions_deinit(&keys);
     }
     kw_free(argv);
@@ -408,7 +408,7 @@ void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str
     add_keys_of_commands(&used, frames);
     for (struct kw_resp_reader keys = kw_resp_reader_over(watched->data, watched->len); kw_resp_peek(&keys);) {
         struct kw_arg key = kw_resp_take_string(&keys);
-        if (kw_namespace_is_internal(key.data, key.len) || kw_txn_program_find_key(&used, &key)) continue;
+        if (kw_namespace_is_internal(key.data, key.len) || kw_txn_program_find_key(&used, key)) continue;
         kw_str_resp_bulk(&unused, key.data, key.len);
         count++;
     }

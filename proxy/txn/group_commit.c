@@ -131,7 +131,7 @@ bool kw_txn_batch_attracts(const struct kw_txn_run *run, const struct kw_txn_run
     const struct kw_txn_program *program = kw_txn_program_of(run->txn), *later = kw_txn_program_of(other->txn);
     if (!other->batch.first || !can_append(&run->batch, &other->batch)) return false;
     for (size_t i = 0; i < later->key_count; i++) {
-        if (kw_txn_program_find_key(program, &(struct kw_arg){later->keys[i]->name, later->keys[i]->len}))
+        if (kw_txn_program_find_key(program, later->keys[i]->name))
             return uses_shard(run->scheduler->worker, later, kw_txn_home_slot(run->txn), false);
     }
     return false;

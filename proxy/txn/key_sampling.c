@@ -79,9 +79,9 @@ bool kw_advice_sample(struct kw_server *server, const struct kw_txn_program *pro
     if (other == program->key_count) return false;
     /* A key in another slot comes last, so that the sample keeps its name. */
     for (size_t i = 0; i < program->key_count && names.count < KW_SAMPLE_KEYS - 1; i++) {
-        if (i != other) add_name(&names, (struct kw_arg){program->keys[i]->name, program->keys[i]->len});
+        if (i != other) add_name(&names, program->keys[i]->name);
     }
-    add_name(&names, (struct kw_arg){program->keys[other]->name, program->keys[other]->len});
+    add_name(&names, program->keys[other]->name);
     return add_sample(server, sample, &names);
 }
 

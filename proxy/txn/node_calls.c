@@ -115,8 +115,7 @@ static void watch_keys(struct kw_txn_run *run, const struct kw_txn_call *call) {
         const struct kw_txn_key *key = call->watch[i];
         kw_str_clear(&lock_hash);
         kw_txn_append_lock_hash(&lock_hash, key->slot);
-        kw_watch_set_add(run->read_watches, &(struct kw_arg){key->name, key->len},
-                         &(struct kw_arg){lock_hash.data, lock_hash.len});
+        kw_watch_set_add(run->read_watches, &key->name, &(struct kw_arg){lock_hash.data, lock_hash.len});
     }
     kw_str_deinit(&lock_hash);
 }

@@ -290,7 +290,7 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
 static bool may_use_outdated_name(const struct kw_txn_run *run) {
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
     for (size_t i = 0; i < program->key_count; i++) {
-        if (kw_namespace_is_outdated((struct kw_arg){program->keys[i]->name, program->keys[i]->len})) return true;
+        if (kw_namespace_is_outdated(program->keys[i]->name)) return true;
     }
     return program->needs_hops && !run->on_reply && (!run->client->ns || run->client->ns == KW_NAMESPACE_FAMILIES);
 }

@@ -73,7 +73,7 @@ static uint16_t choose_anchor(struct kw_txn_scheduler *scheduler, const struct k
 static void mark_queue_slots(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program) {
     for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
-        struct kw_arg name = kw_patterns_strip_learned((struct kw_arg){key->name, key->len});
+        struct kw_arg name = kw_patterns_strip_learned(key->name);
         scheduler->partners[key->slot].has_queue |= !kw_slot_has_tag(name.data, name.len);
     }
 }

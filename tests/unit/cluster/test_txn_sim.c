@@ -632,7 +632,7 @@ static unsigned watcher_of(const struct run *run) {
 static void watch_keys(const struct run *run, const struct kw_txn_call *call) {
     for (size_t i = 0; i < call->watch_count; i++) {
         struct kw_str key = {0}, lock_hash = {0};
-        kw_str_append(&key, call->watch[i]->name, call->watch[i]->len);
+        kw_str_append(&key, call->watch[i]->name.data, call->watch[i]->name.len);
         kw_txn_append_lock_hash(&lock_hash, call->watch[i]->slot);
         call_model("watch", "us", watcher_of(run), key.data);
         call_model("watch", "us", watcher_of(run), lock_hash.data);
