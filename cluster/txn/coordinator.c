@@ -237,7 +237,7 @@ static void retry(struct kw_txn *txn) {
 
 static void record_conflict(struct kw_txn *txn) {
     struct kw_txn_wait *wait = &txn->wait;
-    if (!wait->holder[0] || strcmp(wait->holder, wait->winner) != 0) wait->overtaken_us = txn->time.now_us;
+    if (!wait->holder[0] || strcmp(wait->holder, wait->winner) != 0) txn->summary.overtaken_us = txn->time.now_us;
     memcpy(wait->winner, wait->holder, sizeof(wait->winner));
     if (txn->phase == KW_PHASE_BEGINNING) wait->reserves_home = txn->status == KW_STATUS_CONFLICT;
     kw_str_clear(&txn->last_error);
@@ -279,13 +279,6 @@ static void schedule_attempt(struct kw_txn *txn) {
 
 /* ---- Phase completion */
 
-/* Aborts a transaction that cannot continue after its commit point. Holding its locks forever would be worse. */
-static void end_with_error(struct kw_txn *txn) {
-    kw_txn_reply_node_error(txn);
-    if (txn->hops.has_written || !txn->program.needs_hops) txn->summary.fault = txn->detail.data + 1;
-    release(txn, true);
-}
-
 /* Handles the statuses that all phases after the commit point share. Returns true if the phase has succeeded. */
 static bool succeeded(struct kw_txn *txn) {
     if (txn->status == KW_STATUS_OK) return true;
@@ -293,7 +286,10 @@ static bool succeeded(struct kw_txn *txn) {
         kw_txn_reply_lost(txn);
         release(txn, true);
     } else if (txn->status == KW_STATUS_ERROR) {
-        end_with_error(txn);
+        /* It cannot continue, and holding its locks forever would be worse than aborting it. */
+        kw_txn_reply_node_error(txn);
+        if (txn->hops.has_written || !txn->program.needs_hops) txn->summary.fault = txn->detail.data + 1;
+        release(txn, true);
     } else if (txn->status == KW_STATUS_PARKED && kw_txn_counts_attempts(txn)) {
         txn->summary.parked = true;
         kw_txn_reply_parked(txn);
@@ -356,16 +352,12 @@ static void end_checking_reads(struct kw_txn *txn) {
     }
 }
 
-static bool holds_locks(const struct kw_txn *txn) {
-    static const struct kw_slot_set none;
-    return memcmp(&txn->attempt.locked, &none, sizeof(none)) != 0;
-}
-
 static void end_locking(struct kw_txn *txn) {
+    static const struct kw_slot_set no_slots;
     bool contended = txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED;
     bool rejected = txn->status >= KW_STATUS_NOMODULE;
     if (txn->status == KW_STATUS_OK && !txn->replied) {
-        txn->attempt.distributed = holds_locks(txn);
+        txn->attempt.distributed = memcmp(&txn->attempt.locked, &no_slots, sizeof(no_slots)) != 0;
         advance(txn, txn->options.client_watches ? KW_PHASE_CHECKING_CLIENT : KW_PHASE_BEGINNING);
     } else if (txn->attempt.has_token && !contended &&
                (rejected || txn->time.now_us - txn->progress_us > TOKEN_WAIT_US)) {
@@ -453,7 +445,7 @@ static void end_resolving(struct kw_txn *txn) {
     /* Without other shards' locks, BEGIN can finish without leaving a record. */
     bool never_ran = txn->attempt.distributed && txn->time.now_us - txn->attempt.started_us < TOMBSTONE_US;
     if (txn->recovering) {
-        kw_txn_end_recovery_check(txn, txn->retries == 0);
+        kw_txn_end_recovery_check(txn);
     } else if (txn->status == KW_STATUS_COMMITTED) {
         kw_txn_continue_from_record(txn);
     } else if (txn->status == KW_STATUS_GONE) {
@@ -546,8 +538,8 @@ static void break_deadlock(struct kw_txn *txn) {
 }
 
 /* Follows the chain of waiting transactions, to find out whether it is a cycle. */
-static void end_inspecting(struct kw_txn *txn, bool had_step) {
-    if (!had_step || txn->status != KW_STATUS_OK || ++txn->wait.chain_length > MAX_WAIT_CHAIN ||
+static void end_inspecting(struct kw_txn *txn) {
+    if (txn->status != KW_STATUS_OK || ++txn->wait.chain_length > MAX_WAIT_CHAIN ||
         !kw_txn_parse_id(txn->wait.inspected, &(struct kw_txn_id_fields){0})) {
         advance(txn, KW_PHASE_ACQUIRING);
     } else if (strcmp(txn->wait.inspected, txn->id) != 0) {
@@ -575,7 +567,7 @@ static void end_releasing(struct kw_txn *txn) {
     }
 }
 
-static void end_phase(struct kw_txn *txn, bool had_step) {
+static void end_phase(struct kw_txn *txn) {
     KW_ASSERT(txn->outstanding == 0 && !txn->unsent);
     switch (txn->phase) {
     case KW_PHASE_STARTING: start_attempt(txn); break;
@@ -594,7 +586,7 @@ static void end_phase(struct kw_txn *txn, bool had_step) {
     case KW_PHASE_COPYING: end_copying(txn); break;
     case KW_PHASE_ACQUIRING: end_acquiring(txn); break;
     case KW_PHASE_CONFIRMING: end_confirming(txn); break;
-    case KW_PHASE_INSPECTING: end_inspecting(txn, had_step); break;
+    case KW_PHASE_INSPECTING: end_inspecting(txn); break;
     case KW_PHASE_RELEASING_HOME:
     case KW_PHASE_RELEASING: end_releasing(txn); break;
     case KW_PHASE_PURGING:
@@ -703,7 +695,7 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
         txn->wait.holder_is_parked = false;
         txn->crash.is_possible |= txn->attempt.committed && time->now_us >= txn->crash.alone_until_us;
         kw_txn_plan_steps(txn);
-        if (!txn->unsent) end_phase(txn, false);
+        if (!txn->unsent) end_phase(txn);
     }
     struct kw_txn_step *step = txn->unsent;
     if (step) {
@@ -732,7 +724,7 @@ void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn
     kw_txn_step_free(step);
     if (status > txn->status) txn->status = status;
     txn->summary.stale_topology = status == KW_STATUS_MOVED;
-    if (--txn->outstanding == 0 && !txn->unsent) end_phase(txn, true);
+    if (--txn->outstanding == 0 && !txn->unsent) end_phase(txn);
 }
 
 enum kw_txn_script_state kw_txn_script_state(const struct kw_txn *txn) {
@@ -776,10 +768,6 @@ bool kw_txn_is_locking(const struct kw_txn *txn) {
 bool kw_txn_withdraw(struct kw_txn *txn) {
     txn->is_outdated = true;
     return txn->phase == KW_PHASE_STARTING && !txn->renewal && !txn->reply.len && !txn->replied;
-}
-
-uint64_t kw_txn_overtaken_us(const struct kw_txn *txn) {
-    return txn->wait.overtaken_us;
 }
 
 bool kw_txn_is_committed(const struct kw_txn *txn) {

@@ -100,20 +100,21 @@ enum kw_txn_outcome {
 /* Progress so far, for statistics and script profiling. */
 struct kw_txn_summary {
     unsigned attempts;
-    bool distributed;    /* it involved several shards */
-    bool used_remote;    /* it needed an undeclared key on another shard */
-    unsigned levels;     /* the token_levels that would have covered the keys that it has used */
-    bool read_at_home;   /* it finished in its first hop, without writing */
-    bool tried_copies;   /* its first hop ran with copies of keys */
-    bool left_home;      /* its first hop did not finish the program */
-    size_t better_home;  /* index of a key that it needed before any on the home shard, or SIZE_MAX */
-    bool ran;            /* all commands ran, and all scripts compiled */
-    bool invalid_script; /* a script did not compile */
-    bool recovered;      /* it finished another coordinator's transaction */
-    bool parked;         /* it stopped at a step that has failed too often */
-    bool canceled;       /* see kw_txn_cancel() */
-    bool stale_topology; /* a node did not own a slot that was sent to it */
-    const char *fault;   /* why it stopped unfinished after its commit point, or NULL */
+    bool distributed;      /* it involved several shards */
+    bool used_remote;      /* it needed an undeclared key on another shard */
+    unsigned levels;       /* the token_levels that would have covered the keys that it has used */
+    bool read_at_home;     /* it finished in its first hop, without writing */
+    bool tried_copies;     /* its first hop ran with copies of keys */
+    bool left_home;        /* its first hop did not finish the program */
+    size_t better_home;    /* index of a key that it needed before any on the home shard, or SIZE_MAX */
+    bool ran;              /* all commands ran, and all scripts compiled */
+    bool invalid_script;   /* a script did not compile */
+    bool recovered;        /* it finished another coordinator's transaction */
+    bool parked;           /* it stopped at a step that has failed too often */
+    bool canceled;         /* see kw_txn_cancel() */
+    bool stale_topology;   /* a node did not own a slot that was sent to it */
+    const char *fault;     /* why it stopped unfinished after its commit point, or NULL */
+    uint64_t overtaken_us; /* when it last yielded to a transaction that it had not met before, or 0; not a stall */
 };
 
 struct kw_txn;
@@ -202,9 +203,6 @@ bool kw_txn_withdraw(struct kw_txn *txn);
 
 /* Returns true while it is taking locks, waiting for them, or backing off after a conflict. */
 bool kw_txn_is_locking(const struct kw_txn *txn);
-
-/* Returns when it last had to yield to a transaction that it had not met before, or 0. Such a wait is no stall. */
-uint64_t kw_txn_overtaken_us(const struct kw_txn *txn);
 
 /* Returns true once the commit point has been replicated. */
 bool kw_txn_is_committed(const struct kw_txn *txn);

@@ -89,9 +89,9 @@ struct kw_txn_attempt {
 
 /* Progress through a program that runs in hops. */
 struct kw_txn_hops {
-    size_t cursor, window_end; /* the first unfinished command, and the end of the hop's commands */
-    unsigned count;            /* finished hops */
-    struct kw_str segments;    /* owned; journal of the command at `cursor`, as RESP strings */
+    size_t cursor;          /* the first unfinished command */
+    unsigned count;         /* finished hops */
+    struct kw_str segments; /* owned; journal of the command at `cursor`, as RESP strings */
     size_t segment_count;
     size_t revisits;         /* of those, the hops that ended at a key that the command had already used */
     struct kw_str entry_key; /* owned; where the next hop starts, unless `at_home` */
@@ -128,7 +128,6 @@ struct kw_txn_wait {
     unsigned chain_length;
     bool is_victim;
     bool reserves_home;          /* its BEGIN has last met a lock */
-    uint64_t overtaken_us;       /* see kw_txn_overtaken_us() */
     char winner[KW_TXN_ID_SIZE]; /* the holder that its last attempt has met */
     bool holder_is_parked;
 };
@@ -229,7 +228,7 @@ void kw_txn_drop_copy(struct kw_txn *txn);
 void kw_txn_continue_from_record(struct kw_txn *txn);
 
 /* Ends a recovery's KW_PHASE_RESOLVING. */
-void kw_txn_end_recovery_check(struct kw_txn *txn, bool first_check);
+void kw_txn_end_recovery_check(struct kw_txn *txn);
 
 /* Writes the ID of a new attempt. module/txn/steps_internal.h describes it. */
 void kw_txn_set_id(struct kw_txn *txn);

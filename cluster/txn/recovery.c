@@ -20,7 +20,7 @@ void kw_txn_continue_from_record(struct kw_txn *txn) {
     kw_txn_enter(txn, txn->program.needs_hops ? KW_PHASE_HOPPING : KW_PHASE_APPLYING, 0);
 }
 
-void kw_txn_end_recovery_check(struct kw_txn *txn, bool first_check) {
+void kw_txn_end_recovery_check(struct kw_txn *txn) {
     if (txn->status == KW_STATUS_ABORTED || txn->status == KW_STATUS_GONE) {
         kw_txn_enter(txn, KW_PHASE_PURGING, 0);
     } else if (txn->status != KW_STATUS_COMMITTED) {
@@ -30,9 +30,8 @@ void kw_txn_end_recovery_check(struct kw_txn *txn, bool first_check) {
         txn->summary.recovered = true;
         kw_txn_continue_from_record(txn);
     } else {
-        txn->takes_over = !first_check;
-        txn->retries++;
-        kw_txn_enter(txn, KW_PHASE_RESOLVING, first_check ? txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US : 0);
+        txn->takes_over = txn->retries++ > 0;
+        kw_txn_enter(txn, KW_PHASE_RESOLVING, txn->takes_over ? 0 : txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US);
     }
 }
 

@@ -28,12 +28,12 @@ bool kw_txn_is_transient_error(const char *reply, size_t len) {
     return false;
 }
 
-static void set_text(struct kw_str *str, const struct kw_arg *text) {
+static void set_text(struct kw_str *str, struct kw_arg text) {
     kw_str_clear(str);
-    kw_str_append(str, text->data, text->len);
+    kw_str_append(str, text.data, text.len);
 }
 
-static enum kw_txn_status parse_status(const struct kw_arg *token) {
+static enum kw_txn_status parse_status(struct kw_arg token) {
     static const char *const names[] = {
         [KW_STATUS_OK] = "OK",
         [KW_STATUS_COMMITTED] = "COMMITTED",
@@ -53,7 +53,7 @@ static enum kw_txn_status parse_status(const struct kw_arg *token) {
         [KW_STATUS_EVICTING] = "EVICTING",
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
-        if (names[i] && kw_arg_is(token, names[i])) return (enum kw_txn_status)i;
+        if (names[i] && kw_arg_is(&token, names[i])) return (enum kw_txn_status)i;
     }
     return KW_STATUS_ERROR;
 }
@@ -75,8 +75,7 @@ static struct step_reply split_reply(const struct kw_arg *reply) {
 
 bool kw_txn_is_success(const struct kw_arg *reply) {
     struct step_reply parts = split_reply(reply);
-    struct kw_arg status = kw_resp_take_string(&parts.fields);
-    return parse_status(&status) == KW_STATUS_OK;
+    return parse_status(kw_resp_take_string(&parts.fields)) == KW_STATUS_OK;
 }
 
 /* Stores one command's reply. That is a string of raw RESP, the number of a script's result, or 0 if it is lost. */
@@ -148,11 +147,6 @@ static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
     }
 }
 
-static void take_text(struct kw_str *str, struct kw_resp_reader *reader) {
-    struct kw_arg text = kw_resp_take_string(reader);
-    set_text(str, &text);
-}
-
 /* Reads the fields of reply_with_result() in module/txn/hops.c. */
 static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
     enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4, COPIES = 8, FLAG_BITS = 4 };
@@ -185,13 +179,13 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
     kw_txn_drop_copy(txn);
     if (flags & COPIES && kw_resp_take_array(reader) == 2) {
         txn->hops.copy = kw_calloc(1, sizeof(*txn->hops.copy));
-        take_text(&txn->hops.copy->source, reader);
-        take_text(&txn->hops.copy->copy, reader);
+        set_text(&txn->hops.copy->source, kw_resp_take_string(reader));
+        set_text(&txn->hops.copy->copy, kw_resp_take_string(reader));
     }
     txn->hops.at_home = kw_resp_peek(reader) != '$';
     for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
         struct kw_arg key = kw_resp_take_string(reader);
-        if (i == 0) set_text(&txn->hops.entry_key, &key);
+        if (i == 0) set_text(&txn->hops.entry_key, key);
         kw_txn_cover_key(txn, key);
         if (i == 0 && txn->hops.count == 0 && txn->hops.cursor == 0 && segment.len == 0) record_better_home(txn, key);
         if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, key);
@@ -202,8 +196,8 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
     txn->hops.deadlocked = txn->hops.takes_lock = txn->hops.was_lost = false;
 }
 
-static void take_id(char id[KW_TXN_ID_SIZE], const struct kw_arg *text) {
-    snprintf(id, KW_TXN_ID_SIZE, "%.*s", (int)text->len, text->data);
+static void take_id(char id[KW_TXN_ID_SIZE], struct kw_arg text) {
+    snprintf(id, KW_TXN_ID_SIZE, "%.*s", (int)text.len, text.data);
 }
 
 /*
@@ -239,12 +233,12 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
         mark_step_slots(txn, step, false);
         break;
     case KW_PHASE_COPYING:
-        take_text(step->call.read_only ? &txn->hops.copy->next_to : &txn->hops.copy->stored, reader);
-        if (step->call.read_only) take_text(&txn->hops.copy->next_part, reader);
+        set_text(step->call.read_only ? &txn->hops.copy->next_to : &txn->hops.copy->stored,
+                 kw_resp_take_string(reader));
+        if (step->call.read_only) set_text(&txn->hops.copy->next_part, kw_resp_take_string(reader));
         break;
     case KW_PHASE_ACQUIRING:
-        text = kw_resp_take_string(reader);
-        take_id(txn->hops.nonce, &text);
+        take_id(txn->hops.nonce, kw_resp_take_string(reader));
         mark_step_slots(txn, step, true);
         break;
     case KW_PHASE_CONFIRMING:
@@ -255,7 +249,7 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
         text = kw_resp_take_string(reader);
         bool has_left = kw_starts_with(text.data, text.len, "!"); /* see put_renewal() */
         txn->wait.is_victim &= yields(txn, has_left);
-        take_id(txn->wait.inspected, &(struct kw_arg){text.data + has_left, text.len - has_left});
+        take_id(txn->wait.inspected, (struct kw_arg){text.data + has_left, text.len - has_left});
         break;
     default: mark_step_slots(txn, step, false);
     }
@@ -272,16 +266,9 @@ static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
         txn->has_moved = true;
         return;
     }
-    if (!kw_arg_is(&obstacle, "OK")) txn->lock_failure = kw_txn_lock_failure(parse_status(&obstacle));
+    if (!kw_arg_is(&obstacle, "OK")) txn->lock_failure = kw_txn_lock_failure(parse_status(obstacle));
     txn->wants_token = true;
     txn->summary.used_remote |= kw_txn_shard(txn, slot) != kw_txn_shard(txn, txn->home_slot);
-}
-
-/* Returns false if the record is not one that this proxy can run. */
-static bool take_record(struct kw_txn *txn, struct kw_resp_reader *reader) {
-    if (!kw_txn_program_load(&txn->program, reader)) return false;
-    kw_txn_grow_replies(txn, 0);
-    return true;
 }
 
 static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *reply) {
@@ -291,7 +278,7 @@ static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *re
     bool is_final = memmem(reply->data, reply->len, "script: ", 8) != NULL ||
                     kw_starts_with(reply->data, reply->len, "-ERR A step ") ||
                     (!txn->attempt.committed && !kw_txn_is_transient_error(reply->data, reply->len));
-    set_text(is_final ? &txn->detail : &txn->last_error, reply);
+    set_text(is_final ? &txn->detail : &txn->last_error, *reply);
     return is_final ? KW_STATUS_ERROR : KW_STATUS_MOVED;
 }
 
@@ -303,12 +290,12 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
     struct step_reply parts = split_reply(reply);
     struct kw_resp_reader *reader = &parts.fields;
     struct kw_arg token = kw_resp_take_string(reader);
-    enum kw_txn_status status = parse_status(&token);
+    enum kw_txn_status status = parse_status(token);
     if (status == KW_STATUS_OK) {
         take_success(txn, step, &parts);
     } else if (status == KW_STATUS_CONFLICT) {
         token = kw_resp_take_string(reader);
-        if (!txn->wait.holder_is_parked) take_id(txn->wait.holder, &token);
+        if (!txn->wait.holder_is_parked) take_id(txn->wait.holder, token);
         txn->wait.holder_is_parked |= kw_resp_take_integer(reader) != 0;
     } else if (status == KW_STATUS_RECORDED && txn->program.needs_hops) {
         txn->hops.failures = (unsigned)kw_resp_take_integer(reader);
@@ -322,8 +309,9 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
         long long heartbeat = kw_resp_take_integer(reader);
         if (txn->recovering && txn->heartbeat >= 0 && heartbeat != txn->heartbeat && !txn->takes_over) {
             status = KW_STATUS_CONFLICT; /* its coordinator is alive */
-        } else if (txn->takes_over && !take_record(txn, reader)) {
-            reader->failed = true;
+        } else if (txn->takes_over) {
+            if (!kw_txn_program_load(&txn->program, reader)) reader->failed = true; /* this proxy cannot run it */
+            kw_txn_grow_replies(txn, 0);
         } else if (txn->attempt.copies_keys) {
             token = kw_resp_take_string(reader);
             if (kw_starts_with(token.data, token.len, "batch")) take_deferred(txn, reader);
@@ -331,7 +319,7 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
         txn->heartbeat = heartbeat;
     }
     if (status != KW_STATUS_ERROR && !reader->failed && !parts.results.failed) return status;
-    set_text(&txn->detail, &(struct kw_arg){malformed, strlen(malformed)});
+    set_text(&txn->detail, kw_arg_of(malformed));
     return KW_STATUS_ERROR;
 }
 
@@ -502,8 +490,7 @@ void kw_txn_reply_timeout(struct kw_txn *txn) {
         kw_txn_reply_error(txn, "INDOUBT ",
                            "A node did not respond within 'request-timeout'. The transaction may or may not have run.");
     } else if (txn->last_error.len) {
-        kw_str_clear(&txn->detail);
-        kw_str_append(&txn->detail, txn->last_error.data, txn->last_error.len);
+        set_text(&txn->detail, (struct kw_arg){txn->last_error.data, txn->last_error.len});
         kw_txn_reply_node_error(txn);
     } else {
         kw_txn_reply_error(

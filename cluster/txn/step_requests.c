@@ -335,23 +335,23 @@ static size_t window_end(const struct kw_txn *txn) {
     return end < txn->program.command_count ? end : txn->program.command_count;
 }
 
-/* Writes the commands from txn->hops.cursor to txn->hops.window_end, their scripts, and the state of the first one. */
-static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step) {
+/* Writes the commands from txn->hops.cursor to `end`, their scripts, and the state of the first one. */
+static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step, size_t end) {
     const struct kw_txn_program *program = &txn->program;
     KW_ASSERT(program->needs_hops);
-    KW_ASSERT(txn->hops.cursor <= txn->hops.window_end && txn->hops.window_end <= program->command_count);
+    KW_ASSERT(txn->hops.cursor <= end && end <= program->command_count);
     struct kw_str kinds = {0};
     if (program->source_count || program->needs_script)
         step->call.script = program->runtime ? program->runtime : txn->options.hop_script;
     if (!program->writes && !txn->hops.has_written) step->call.command = "KW.HOP";
     put_number(step, (unsigned long long)txn->options.max_bytes);
     put_text(step, database_prefixes());
-    for (size_t i = txn->hops.cursor; i < txn->hops.window_end; i++) {
+    for (size_t i = txn->hops.cursor; i < end; i++) {
         kw_str_append(&kinds, &(char){(char)program->commands[i].kind}, 1);
     }
     put_bytes(step, kinds.data, kinds.len);
     put_number(step, kinds.len);
-    for (size_t i = txn->hops.cursor; i < txn->hops.window_end; i++) put_frame(step, program, i);
+    for (size_t i = txn->hops.cursor; i < end; i++) put_frame(step, program, i);
     /* The node has the embedded script. If the record is going to need its text, sending that is cheaper than asking.
      */
     bool omits_text = program->runtime && !(txn->phase == KW_PHASE_BEGINNING && txn->attempt.distributed);
@@ -427,7 +427,6 @@ static void plan_read(struct kw_txn *txn) {
     for (size_t i = 0; i < txn->program.key_count && !txn->program.needs_hops; i++) {
         step_for(txn, txn->program.keys[i]->slot);
     }
-    txn->hops.window_end = window_end(txn);
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         watch_shard_keys(txn, step);
         if (txn->lacks_module) {
@@ -438,7 +437,7 @@ static void plan_read(struct kw_txn *txn) {
         add_shard_keys(txn, step, &header, false);
         put_header(step, &header, txn->program.resp);
         if (txn->program.needs_hops) {
-            put_hop(txn, step); /* it may need temporary keys, so it is not read-only */
+            put_hop(txn, step, window_end(txn)); /* it may need temporary keys, so it is not read-only */
         } else {
             put_batch(txn, step);
             make_read_only(step);
@@ -489,9 +488,8 @@ static void plan_begin(struct kw_txn *txn) {
     set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
     set_flag(&header, "may_restart", !txn->wants_token || txn->tries_reads);
     put_header(step, &header, program->resp);
-    txn->hops.window_end = program->command_count;
     if (program->needs_hops) {
-        put_hop(txn, step);
+        put_hop(txn, step, program->command_count);
     } else {
         put_batch(txn, step);
         put_remote_frames(txn, step);
@@ -531,7 +529,7 @@ static void plan_apply(struct kw_txn *txn) {
 static void plan_hop(struct kw_txn *txn) {
     struct kw_txn_step *step = step_for(txn, entry_slot(txn));
     struct header header = command_header(txn, step, "hop");
-    txn->hops.window_end = window_end(txn);
+    size_t end = window_end(txn);
     if (!txn->hops.at_home) add_key(&header, kw_txn_entry_key(txn));
     if (!txn->hops.locked_on_demand) each_locked_slot(txn, add_slot_to_first_step);
     header.written_keys = txn->hops.written_keys;
@@ -539,13 +537,13 @@ static void plan_hop(struct kw_txn *txn) {
     set_flag(&header, "at_home", txn->hops.at_home);
     set_flag(&header, "has_written", txn->hops.has_written);
     set_flag(&header, "limits_memory", txn->program.needs_memory && is_lone_script(&txn->program));
-    set_flag(&header, "has_more", txn->hops.window_end < txn->program.command_count);
+    set_flag(&header, "has_more", end < txn->program.command_count);
     set_flag(&header, "releases", !txn->hops.locked_on_demand);
     set_flag(&header, "deadlocked", txn->hops.deadlocked);
     set_flag(&header, "takes_lock", txn->hops.takes_lock);
     set_flag(&header, "recorded", kw_txn_first_reply(txn, step)->is_recorded);
     put_header(step, &header, txn->program.resp);
-    put_hop(txn, step);
+    put_hop(txn, step, end);
     step->call.replicate = true;
     step->call.needs_barrier = txn->hops.count == 0; /* this only fetches a result */
 }

@@ -486,7 +486,8 @@ void kw_txn_scheduler_abandon(struct kw_worker *worker) {
 
 /* A run that waits for one shard or one holder must not hold back the clients that need neither. */
 static void check_stall(struct kw_txn_run *run) {
-    uint64_t now_us = kw_worker_now_us(run->scheduler->worker), overtaken_us = kw_txn_overtaken_us(run->txn);
+    uint64_t now_us = kw_worker_now_us(run->scheduler->worker);
+    uint64_t overtaken_us = kw_txn_summary_of(run->txn)->overtaken_us;
     uint64_t age_us = now_us - (overtaken_us > run->start_us ? overtaken_us : run->start_us);
     if (!run->start_us || age_us < KW_UNRESPONSIVE_US) return;
     if (run->batch.count > 1 && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
