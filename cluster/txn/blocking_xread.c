@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"
 #include "cluster/catalog/command.h"
 #include "cluster/txn/coordinator.h"
@@ -70,8 +71,8 @@ struct kw_streams *kw_streams_new(const struct kw_arg *argv, size_t argc, size_t
         }
     }
     for (size_t i = 0; i < count; i++) {
-        kw_str_resp_bulk(&streams->each[i].key, argv[keys + i].data, argv[keys + i].len);
-        kw_str_resp_bulk(&streams->each[i].id, argv[keys + count + i].data, argv[keys + count + i].len);
+        kw_str_append(&streams->each[i].key, argv[keys + i].data, argv[keys + i].len);
+        kw_str_append(&streams->each[i].id, argv[keys + count + i].data, argv[keys + count + i].len);
         streams->each[i].has_valid_id = !streams->group || is_group_id(&argv[keys + count + i]);
     }
     if (!error->len) return streams;
@@ -91,12 +92,11 @@ void kw_streams_free(struct kw_streams *streams) {
 }
 
 struct kw_arg kw_streams_id(const struct kw_streams *streams, size_t nth) {
-    struct kw_resp_reader reader = kw_resp_reader_over(streams->each[nth].id.data, streams->each[nth].id.len);
-    return kw_resp_take_string(&reader);
+    return (struct kw_arg){streams->each[nth].id.data, streams->each[nth].id.len};
 }
 
 static bool wants_last(const struct kw_streams *streams, const struct stream *stream) {
-    return !streams->group && strcmp(stream->id.data, "$1\r\n$\r\n") == 0;
+    return !streams->group && stream->id.len == 1 && stream->id.data[0] == '$';
 }
 
 bool kw_streams_claims(const struct kw_streams *streams) {
@@ -110,28 +110,23 @@ bool kw_streams_round_writes(const struct kw_streams *streams) {
 void kw_streams_query(const struct kw_streams *streams, size_t nth, struct kw_str *out) {
     const struct stream *stream = &streams->each[nth];
     if (wants_last(streams, stream)) {
-        kw_str_append_text(out, "*6\r\n$9\r\nXREVRANGE\r\n");
-        kw_str_append(out, stream->key.data, stream->key.len);
-        kw_str_append_text(out, "$1\r\n+\r\n$1\r\n-\r\n$5\r\nCOUNT\r\n$1\r\n1\r\n");
+        kw_resp_command(out, "XREVRANGE %.*s + - COUNT 1", KW_ARG(stream->key));
         return;
     }
     kw_str_resp_array(out, streams->head_count + 2);
     kw_str_append(out, streams->head.data, streams->head.len);
-    kw_str_append(out, stream->key.data, stream->key.len);
-    if (streams->checked || !stream->has_valid_id) {
-        kw_str_append(out, stream->id.data, stream->id.len);
-    } else {
-        kw_str_resp_text(out, max_id);
-    }
+    struct kw_arg id = streams->checked || !stream->has_valid_id ? kw_streams_id(streams, nth) : kw_arg_of(max_id);
+    kw_str_resp_bulk(out, stream->key.data, stream->key.len);
+    kw_str_resp_bulk(out, id.data, id.len);
 }
 
 /* Replaces `$` with the ID in the reply of XREVRANGE, or with 0 if the stream is empty. */
 static void resolve_last_id(struct stream *stream, const char *reply_data, size_t len) {
-    const char *end = reply_data + len, *header = memchr(reply_data, '$', len);
-    const char *id = header ? memchr(header, '\n', (size_t)(end - header)) : NULL;
-    const char *id_end = id ? memchr(id, '\r', (size_t)(end - id)) : NULL;
+    struct kw_resp_reader reader = kw_resp_reader_over(reply_data, len);
+    bool is_empty = kw_resp_take_array(&reader) == 0;
+    struct kw_arg id = !is_empty && kw_resp_take_array(&reader) ? kw_resp_take_string(&reader) : kw_arg_of("0");
     kw_str_clear(&stream->id);
-    kw_str_resp_bulk(&stream->id, id_end ? id + 1 : "0", id_end ? (size_t)(id_end - id - 1) : 1);
+    kw_str_append(&stream->id, id.data, id.len);
 }
 
 bool kw_streams_on_reply(struct kw_streams *streams, size_t nth, const char *reply_data, size_t len) {

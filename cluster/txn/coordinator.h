@@ -243,9 +243,8 @@ struct kw_arg kw_txn_forwarded_name(struct kw_arg request);
 /* Appends the name of the slot's lock hash. */
 void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot);
 
-/* Fills `call`, which must be all zeros, with a step that lists lock holders in `slots`. Free call->request afterward.
- */
-void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count);
+/* Returns the request of a read-only step that lists lock holders in `slots`. The caller frees it. */
+struct kw_str kw_txn_sample_request(const uint16_t *slots, size_t count);
 
 /* Returns the request of a step that visits all locks of a node, such as "list" or "retry". The caller frees it. */
 struct kw_str kw_txn_node_request(const char *step, const char *id);

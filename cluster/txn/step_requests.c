@@ -5,6 +5,8 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/resp/command_writer.h"
+#include "base/resp/request_parser.h"
 #include "cluster/catalog/command.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/keyspace/numbered_databases.h"
@@ -158,7 +160,7 @@ static void add_slot(struct kw_txn_step *step, unsigned slot) {
 }
 
 static void put_bytes(struct kw_txn_step *step, const char *bytes, size_t len) {
-    kw_str_resp_bulk(&step->call.request, bytes ? bytes : "", len);
+    kw_str_resp_bulk(&step->call.request, bytes, len);
 }
 
 static void put_text(struct kw_txn_step *step, const char *text) {
@@ -244,21 +246,14 @@ static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, s
     }
 }
 
-/* Calls `visit` for each slot that may have the transaction's locks. */
-static void each_locked_slot(struct kw_txn *txn, void (*visit)(struct kw_txn *txn, unsigned slot)) {
+/* Adds each slot that may have the transaction's locks to its shard's step. With `only`, skips the other shards. */
+static void add_locked_slots(struct kw_txn *txn, const struct kw_txn_step *only) {
     for (unsigned word = 0; word < KW_ARRAY_LEN(txn->attempt.locked.bits); word++) {
         for (uint64_t bits = txn->attempt.locked.bits[word]; bits; bits &= bits - 1) {
-            visit(txn, word * 64 + (unsigned)__builtin_ctzll(bits));
+            unsigned slot = word * 64 + (unsigned)__builtin_ctzll(bits);
+            if (!only || kw_txn_shard(txn, slot) == only->shard) add_slot(step_for(txn, slot), slot);
         }
     }
-}
-
-static void add_slot_to_its_step(struct kw_txn *txn, unsigned slot) {
-    add_slot(step_for(txn, slot), slot);
-}
-
-static void add_slot_to_first_step(struct kw_txn *txn, unsigned slot) {
-    if (kw_txn_shard(txn, slot) == txn->unsent->shard) add_slot(txn->unsent, slot);
 }
 
 /* ---- Programs */
@@ -396,17 +391,12 @@ static void watch_shard_keys(struct kw_txn *txn, struct kw_txn_step *step) {
 /* lua/scripts/txn/read.lua describes the request. */
 static void put_read_without_module(const struct kw_txn *txn, struct kw_txn_step *step) {
     struct kw_arg *argv = NULL;
-    struct kw_resp_reader frame = kw_resp_reader_over(txn->program.frames.data, txn->program.frames.len);
     struct kw_key_positions keys;
-    size_t argc = kw_resp_take_array(&frame);
-    argv = kw_calloc(argc + 1, sizeof(*argv));
+    size_t argc = kw_request_next_argv(&(struct kw_arg){txn->program.frames.data, txn->program.frames.len}, &argv);
     put_number(step, (unsigned)txn->program.resp);
     put_number(step, (unsigned long long)txn->options.max_bytes);
     put_number(step, argc);
-    for (size_t i = 0; i < argc; i++) {
-        argv[i] = kw_resp_take_string(&frame);
-        put_bytes(step, argv[i].data, argv[i].len);
-    }
+    kw_resp_args(&step->call.request, argv, argc);
     kw_key_positions_init(&keys);
     (void)kw_command_keys(kw_command_resolve(argv, argc), argv, argc, &keys);
     put_number(step, 2ULL * keys.count);
@@ -508,7 +498,7 @@ static void plan_apply(struct kw_txn *txn) {
         unsigned slot = slot_of_command(txn, i);
         if (txn->replies[i].ran || kw_slot_set_has(&pending, slot)) continue;
         kw_slot_set_add(&pending, slot);
-        add_slot_to_its_step(txn, slot);
+        add_slot(step_for(txn, slot), slot);
     }
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         struct header header = command_header(txn, step, "apply");
@@ -531,7 +521,7 @@ static void plan_hop(struct kw_txn *txn) {
     struct header header = command_header(txn, step, "hop");
     size_t end = window_end(txn);
     if (!txn->hops.at_home) add_key(&header, kw_txn_entry_key(txn));
-    if (!txn->hops.locked_on_demand) each_locked_slot(txn, add_slot_to_first_step);
+    if (!txn->hops.locked_on_demand) add_locked_slots(txn, step);
     header.written_keys = txn->hops.written_keys;
     set_flag(&header, "distributed", true);
     set_flag(&header, "at_home", txn->hops.at_home);
@@ -628,11 +618,8 @@ void kw_txn_plan_release(struct kw_txn *txn) {
     bool home_first = txn->phase == KW_PHASE_RELEASING_HOME;
     if (txn->phase == KW_PHASE_PURGING) {
         step_for(txn, txn->seen_slot);
-    } else if (home_first) {
-        step_for(txn, txn->home_slot);
-        each_locked_slot(txn, add_slot_to_first_step);
     } else {
-        each_locked_slot(txn, add_slot_to_its_step);
+        add_locked_slots(txn, home_first ? step_for(txn, txn->home_slot) : NULL);
     }
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         const char *name = txn->phase == KW_PHASE_PURGING   ? "purge"
@@ -679,15 +666,11 @@ void kw_txn_plan_steps(struct kw_txn *txn) {
     }
 }
 
-void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count) {
+struct kw_str kw_txn_sample_request(const uint16_t *slots, size_t count) {
     KW_ASSERT(count > 0);
-    struct kw_txn_step step = {.call = {.slot = slots[0]}};
-    struct header header = {.step = "sample", .id = "0-0"};
-    kw_str_append(&step.slots, slots, count * sizeof(*slots));
-    make_read_only(&step);
-    put_header(&step, &header, 2);
-    kw_str_deinit(&step.slots);
-    *call = step.call;
+    struct kw_txn_step step = {.slots = {(char *)slots, count * sizeof(*slots), 0}};
+    put_header(&step, &(struct header){.step = "sample", .id = "0-0"}, 2);
+    return step.call.request;
 }
 
 struct kw_str kw_txn_node_request(const char *step, const char *id) {

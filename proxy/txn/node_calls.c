@@ -71,14 +71,11 @@ static void on_watch_set(void *ctx, bool unchanged) {
 /* ---- Sending */
 
 static bool load_script(struct kw_link *link, const struct kw_txn_script *script) {
-    struct kw_str frame = {0};
-    kw_resp_command(&frame, "SCRIPT LOAD %.*s", KW_ARG(script->text));
-    bool sent = kw_link_send_internal(link, NULL, frame.data, frame.len) == 0;
-    kw_str_deinit(&frame);
-    return sent;
+    return kw_link_send_command(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(script->text)) == 0;
 }
 
-bool kw_txn_send_step(struct kw_link *link, const struct kw_txn_call *call, struct kw_internal_call *own) {
+/* Returns false if out of memory. */
+static bool send_step(struct kw_link *link, const struct kw_txn_call *call, struct kw_internal_call *own) {
     bool guarded = call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
     struct kw_str frame = {0};
     if (guarded && call->script && !load_script(link, call->script)) return false;
@@ -165,7 +162,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     bool no_touch = run->client && run->client->pipeline && run->client->pipeline->no_touch;
     if (!link || kw_link_set_no_touch(link, no_touch) ||
         (transfer->loads_script && !load_script(link, transfer->call->script)) ||
-        !kw_txn_send_step(link, transfer->call, &transfer->node_call)) {
+        !send_step(link, transfer->call, &transfer->node_call)) {
         return false;
     }
     run->used_watch_link |= transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT;

@@ -141,8 +141,6 @@ void kw_txn_transfers_collect(struct kw_txn_scheduler *scheduler);
 void kw_txn_transfer_complete(struct kw_txn_transfer *transfer);
 /* Records the time of a step that was sent at `sent_us` and has just replied. */
 void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands);
-/* Queues a step on the link. Returns false if out of memory. */
-bool kw_txn_send_step(struct kw_link *link, const struct kw_txn_call *call, struct kw_internal_call *own);
 
 /* replica_wait.c: returns how many of a primary's replicas a step must wait for. */
 unsigned kw_txn_awaited_replicas(const struct kw_node *node);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/resp/command_writer.h"
 #include "cluster/failover/witness.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
@@ -64,11 +65,10 @@ static void sample_locks(struct kw_worker *worker, void *ctx) {
     KW_ASSERT(sweep->slot_count > 0);
     struct kw_node *node = kw_worker_owner(worker, sweep->slots[0]);
     struct kw_link *link = node && !node->failed && !worker->draining ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
-    struct kw_txn_call call = {0};
+    struct kw_str request = kw_txn_sample_request(sweep->slots, sweep->slot_count);
     sweep->call.on_reply = on_holders;
-    kw_txn_sample_call(&call, sweep->slots, sweep->slot_count);
-    if (!link || !kw_txn_send_step(link, &call, &sweep->call)) kw_free(sweep);
-    kw_str_deinit(&call.request);
+    if (!link || kw_link_call_command(link, &sweep->call, "KW.STEP_RO %.*s", KW_ARG(request))) kw_free(sweep);
+    kw_str_deinit(&request);
 }
 
 /* Reports the parked slots in the reply to KW.SLOTS, and returns the number of the others, which come first. */
