@@ -87,7 +87,7 @@ static bool can_use(const struct kw_txn_run *run, const struct kw_txn *txn) {
     for (size_t i = 0; i < program->key_count; i++) {
         if (!is_available(run->scheduler, program->keys[i]->node.hash, use_of(run, program->keys[i]))) return false;
     }
-    return !run->takes_token || is_available(run->scheduler, token_hash(run), LOCKED);
+    return !run->job.takes_token || is_available(run->scheduler, token_hash(run), LOCKED);
 }
 
 static void take_claims(struct kw_txn_run *run, bool only_locked) {
@@ -96,7 +96,7 @@ static void take_claims(struct kw_txn_run *run, bool only_locked) {
         enum use use = use_of(run, program->keys[i]);
         if (use == LOCKED || !only_locked) take_claim(run, program->keys[i]->node.hash, use);
     }
-    if (run->takes_token) take_claim(run, token_hash(run), LOCKED);
+    if (run->job.takes_token) take_claim(run, token_hash(run), LOCKED);
 }
 
 /* ---- Contention */

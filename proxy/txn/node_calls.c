@@ -119,14 +119,14 @@ static void watch_keys(struct kw_txn_run *run, const struct kw_txn_call *call) {
 
 /* Returns true if the step must use a link with CLIENT TRACKING, so that the node tracks its reads. */
 static bool is_tracked(const struct kw_txn_transfer *transfer) {
-    return transfer->call->runs_commands && kw_tracking_covers_steps(transfer->run->client);
+    return transfer->call->runs_commands && kw_tracking_covers_steps(transfer->run->job.client);
 }
 
 static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struct kw_node *node, bool replicates) {
     static const enum kw_link_kind kinds[2][2] = {{KW_LINK_SHARED, KW_LINK_SHARED3}, {KW_LINK_TXN, KW_LINK_TXN3}};
     const struct kw_txn_run *run = transfer->run;
-    if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) return kw_watch_set_link(run->client_watches, node);
-    if (is_tracked(transfer)) return kw_tracking_step_link(run->client, node, replicates);
+    if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) return kw_watch_set_link(run->job.watches, node);
+    if (is_tracked(transfer)) return kw_tracking_step_link(run->job.client, node, replicates);
     struct kw_link *watching = transfer->call->watch ? kw_watch_set_link(run->read_watches, node) : NULL;
     if (watching) return watching;
     return kw_link_pick(node, kinds[replicates][kw_txn_program_of(run->txn)->resp == 3], 0);
@@ -158,8 +158,8 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     if (!link && !refusal) (void)kw_node_outage_explain(worker, node, write.slot, error);
     if (link && replicates && kw_node_history_begin_write(link)) return false;
     if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0)
-        kw_script_seed_prepare(link, run->client && run->client->sets_seed);
-    bool no_touch = run->client && run->client->pipeline && run->client->pipeline->no_touch;
+        kw_script_seed_prepare(link, run->job.client && run->job.client->sets_seed);
+    bool no_touch = run->job.client && run->job.client->pipeline && run->job.client->pipeline->no_touch;
     if (!link || kw_link_set_no_touch(link, no_touch) ||
         (transfer->loads_script && !load_script(link, transfer->call->script)) ||
         !send_step(link, transfer->call, &transfer->node_call)) {
@@ -175,7 +175,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
 
 static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome, const struct kw_arg *reply) {
     struct kw_txn_run *run = transfer->run;
-    struct kw_pipeline *pipeline = run->client ? run->client->pipeline : NULL;
+    struct kw_pipeline *pipeline = run->job.client ? run->job.client->pipeline : NULL;
     if (pipeline && outcome != KW_TXN_NOT_SENT && transfer->call->runs_commands && !transfer->call->read_only) {
         pipeline->written.ranges |= kw_slot_range_bit(transfer->call->slot);
         kw_written_add(&pipeline->written, transfer->call->slot);
@@ -201,11 +201,11 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
     *transfer = (struct kw_txn_transfer){.node_call = {.on_reply = on_reply}, .run = run, .call = call};
     if (call->kind == KW_TXN_CALL_VALIDATE_READS || call->kind == KW_TXN_CALL_VALIDATE_CLIENT) {
         transfer->state = KW_TRANSFER_VALIDATING;
-        kw_watch_set_validate(call->kind == KW_TXN_CALL_VALIDATE_READS ? run->read_watches : run->client_watches,
+        kw_watch_set_validate(call->kind == KW_TXN_CALL_VALIDATE_READS ? run->read_watches : run->job.watches,
                               on_watch_set, transfer);
         return;
     }
-    if (call->kind == KW_TXN_CALL_GUARDED_SCRIPT && kw_watch_set_has_changed(run->client_watches)) {
+    if (call->kind == KW_TXN_CALL_GUARDED_SCRIPT && kw_watch_set_has_changed(run->job.watches)) {
         finish(transfer, KW_TXN_REPLIED, &(struct kw_arg){"_\r\n", 3});
         return;
     }

@@ -49,6 +49,7 @@ struct kw_txn_scheduler *kw_txn_scheduler_of(struct kw_worker *worker) {
     scheduler->completed_tail = &scheduler->completed;
     scheduler->timer_us = UINT64_MAX;
     TAILQ_INIT(&scheduler->queue);
+    STAILQ_INIT(&scheduler->due);
     uv_timer_init(&worker->loop, &scheduler->timer);
     scheduler->timer.data = scheduler;
     return worker->txn = scheduler;
@@ -131,19 +132,14 @@ static uint16_t any_available_slot(struct kw_worker *worker) {
 void kw_txn_run_wake(struct kw_txn_run *run) {
     if (run->due) return;
     run->due = true;
-    run->next_due = NULL;
-    *(run->scheduler->due ? &run->scheduler->last_due->next_due : &run->scheduler->due) = run;
-    run->scheduler->last_due = run;
+    STAILQ_INSERT_TAIL(&run->scheduler->due, run, due_entry);
 }
 
 struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas) {
     struct kw_txn_run *run = kw_malloc(sizeof(*run));
-    *run = (struct kw_txn_run){.next = scheduler->runs,
-                               .scheduler = scheduler,
-                               .txn = txn,
-                               .replicas = required_replicas(scheduler->worker, replicas)};
-    if (scheduler->runs) scheduler->runs->prev = run;
-    scheduler->runs = run;
+    *run = (struct kw_txn_run){.scheduler = scheduler, .txn = txn};
+    run->replicas = required_replicas(scheduler->worker, replicas);
+    LIST_INSERT_HEAD(&scheduler->runs, run, entry);
     return run;
 }
 
@@ -168,13 +164,12 @@ static void log_outcome(const struct kw_txn *txn) {
 
 void kw_txn_run_free(struct kw_txn_run *run) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
-    *(run->prev ? &run->prev->next : &scheduler->runs) = run->next;
-    if (run->next) run->next->prev = run->prev;
+    LIST_REMOVE(run, entry);
     kw_txn_queue_leave(run);
     log_outcome(run->txn);
     scheduler->worker->stats.txn_recoveries +=
         kw_txn_summary_of(run->txn)->recovered && !kw_txn_summary_of(run->txn)->parked;
-    kw_watch_set_free(run->client_watches);
+    kw_watch_set_free(run->job.watches);
     kw_watch_set_free(run->read_watches);
     kw_txn_free(run->txn);
     kw_free(run);
@@ -211,13 +206,6 @@ static void update_script_profiles(struct kw_txn_run *run) {
     }
     kw_script_profile_record_home(single, summary->read_at_home);
     if (summary->better_home != SIZE_MAX) single->home_key = (unsigned)summary->better_home;
-}
-
-static void count_reply(struct kw_stats *stats, const struct kw_txn_summary *summary, const struct kw_str *reply) {
-    stats->txns++;
-    stats->txns_distributed += summary->distributed;
-    stats->txn_errors += reply->len > 0 && reply->data[0] == '-';
-    if (summary->attempts > 1) stats->txn_retries += summary->attempts - 1;
 }
 
 /* The fastest step shows how much of each further round trip was spent in the network. */
@@ -258,7 +246,10 @@ void kw_txn_finish_request(struct kw_worker *worker, const struct kw_txn_job *jo
                            struct kw_str *reply) {
     struct kw_request *client = job->client;
     if (!summary->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT")) blame_outage(worker, program, reply);
-    count_reply(&worker->stats, summary, reply);
+    worker->stats.txns++;
+    worker->stats.txns_distributed += summary->distributed;
+    worker->stats.txn_errors += reply->len > 0 && reply->data[0] == '-';
+    if (summary->attempts > 1) worker->stats.txn_retries += summary->attempts - 1;
     record_writes(client->pipeline, program);
     kw_txn_affinity_record(worker->txn, program, summary, timing->elapsed_us);
     if (job->on_reply) {
@@ -274,8 +265,8 @@ void kw_txn_finish_request(struct kw_worker *worker, const struct kw_txn_job *jo
 }
 
 static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
-    const struct kw_txn_job job = {.client = run->client, .on_reply = run->on_reply, .ctx = run->ctx};
-    run->client = NULL;
+    const struct kw_txn_job job = run->job;
+    run->job.client = NULL;
     update_script_profiles(run);
     /* Redis 7.0 tracks only a script's declared keys, and a step declares none. */
     if (!job.on_reply) job.client->tracking.tracked = kw_command_accepts_newer() && !run->used_watch_link;
@@ -292,26 +283,27 @@ static bool may_use_outdated_name(const struct kw_txn_run *run) {
     for (size_t i = 0; i < program->key_count; i++) {
         if (kw_namespace_is_outdated(program->keys[i]->name)) return true;
     }
-    return program->needs_hops && !run->on_reply && (!run->client->ns || run->client->ns == KW_NAMESPACE_FAMILIES);
+    return program->needs_hops && !run->job.on_reply &&
+           (!run->job.client->ns || run->job.client->ns == KW_NAMESPACE_FAMILIES);
 }
 
 /* A replay starts a new transaction with a new timeout. One that has waited long enough is left to time out instead. */
 static bool is_overdue(const struct kw_txn_run *run) {
     struct kw_worker *worker = run->scheduler->worker;
-    uint64_t deadline_us = run->client->start_us + run->timing.commands_us + kw_request_timeout_us(worker);
-    return !run->on_reply && kw_worker_now_us(worker) >= deadline_us;
+    uint64_t deadline_us = run->job.client->start_us + run->timing.commands_us + kw_request_timeout_us(worker);
+    return !run->job.on_reply && kw_worker_now_us(worker) >= deadline_us;
 }
 
 /* Gives up a transaction whose keys have moved, so that its command is mapped again. Returns true if it did. */
 static bool withdraws(struct kw_txn_run *run) {
-    struct kw_request *client = run->client;
+    struct kw_request *client = run->job.client;
     if (!client || !(client->flags & KW_REQF_OUTDATED) || !may_use_outdated_name(run) || is_overdue(run) ||
         !kw_txn_withdraw(run->txn))
         return false;
     struct kw_str nil = {0};
     kw_str_resp_null_array(&nil, kw_request_resp(client));
-    if (run->client_watches && client->pipeline) kw_watch_give_back(client->pipeline, &run->client_watches);
-    if (run->on_reply)
+    if (run->job.watches && client->pipeline) kw_watch_give_back(client->pipeline, &run->job.watches);
+    if (run->job.on_reply)
         deliver_reply(run, &nil);
     else
         kw_request_withdraw_async(run->scheduler->worker, client);
@@ -331,7 +323,7 @@ static void drive(struct kw_txn_run *run) {
     struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
     run->timing.elapsed_us = time.now_us - run->start_us;
     if (run->batch.first) kw_txn_batch_report(run, reply);
-    if (reply && run->client) deliver_reply(run, reply);
+    if (reply && run->job.client) deliver_reply(run, reply);
     if (kw_txn_has_sent_releases(run->txn) || kw_txn_summary_of(run->txn)->canceled) {
         kw_txn_queue_leave(run);
     } else if (kw_txn_is_committed(run->txn)) {
@@ -384,12 +376,9 @@ void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
                                               : kw_txn_new(&job->program, &options, &time);
     KW_ASSERT(txn);
     struct kw_txn_run *run = kw_txn_run_new(scheduler, txn, job->client->replicas);
-    run->client = job->client;
-    run->on_reply = job->on_reply;
-    run->ctx = job->ctx;
-    run->client_watches = job->watches;
+    run->job = *job;
+    run->job.resumed_id.data = NULL; /* it was borrowed */
     job->watches = NULL;
-    run->takes_token = job->takes_token;
     run->spares_home = spares_home;
     if (job->client->wrapped_script) kw_txn_run_time_step(run, job->client->sent_us, true); /* its first hop */
     (job->resumed_id.data ? kw_txn_run_wake : kw_txn_queue_add)(run);
@@ -402,7 +391,7 @@ static void wake_due_runs(struct kw_txn_scheduler *scheduler) {
     scheduler->timer_fired = false;
     scheduler->timer_us = UINT64_MAX;
     scheduler->waits_due = true;
-    for (struct kw_txn_run *run = scheduler->runs; run; run = run->next) {
+    for (struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) {
         uint64_t wake_us = run->is_queued ? UINT64_MAX : kw_txn_wake_us(run->txn);
         if (wake_us <= now_us) {
             kw_txn_run_wake(run);
@@ -415,8 +404,9 @@ static void wake_due_runs(struct kw_txn_scheduler *scheduler) {
 
 bool kw_txn_scheduler_has_work(const struct kw_worker *worker) {
     const struct kw_txn_scheduler *scheduler = worker->txn;
-    return scheduler && (scheduler->completed || scheduler->due || scheduler->replications || scheduler->timer_fired ||
-                         scheduler->waits_due || scheduler->queue_due || scheduler->pipelined.first);
+    return scheduler &&
+           (scheduler->completed || !STAILQ_EMPTY(&scheduler->due) || scheduler->replications ||
+            scheduler->timer_fired || scheduler->waits_due || scheduler->queue_due || scheduler->pipelined.first);
 }
 
 void kw_txn_scheduler_process(struct kw_worker *worker) {
@@ -426,10 +416,10 @@ void kw_txn_scheduler_process(struct kw_worker *worker) {
     if (scheduler->timer_fired) wake_due_runs(scheduler);
     if (scheduler->waits_due) arm_timer(scheduler, kw_txn_waits_drive(scheduler));
     if (scheduler->pipelined.first) kw_txn_batch_submit(scheduler);
-    while (scheduler->due || scheduler->queue_due) {
-        struct kw_txn_run *run = scheduler->due;
+    while (!STAILQ_EMPTY(&scheduler->due) || scheduler->queue_due) {
+        struct kw_txn_run *run = STAILQ_FIRST(&scheduler->due);
         if (run) {
-            scheduler->due = run->next_due;
+            STAILQ_REMOVE_HEAD(&scheduler->due, due_entry);
             drive(run);
         } else {
             kw_txn_queue_admit(scheduler);
@@ -443,7 +433,7 @@ static void check_long_scripts(struct kw_worker *worker) {
     uint64_t kill_us = kw_server_limits(worker->server)->script_kill_us;
     bool requested = atomic_exchange(&worker->scripts.kill_long_running, false);
     unsigned states = 0;
-    for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
+    for (struct kw_txn_run *run = LIST_FIRST(&worker->txn->runs); run; run = LIST_NEXT(run, entry)) {
         enum kw_txn_script_state state = kw_txn_script_state(run->txn);
         uint64_t age_us = kw_worker_now_us(worker) - run->start_us;
         bool is_long = age_us >= LONG_SCRIPT_US;
@@ -470,12 +460,12 @@ enum kw_txn_script_state kw_txn_scheduler_kill_scripts(struct kw_server *server)
 }
 
 bool kw_txn_scheduler_is_busy(const struct kw_worker *worker) {
-    return worker->txn && worker->txn->runs;
+    return worker->txn && !LIST_EMPTY(&worker->txn->runs);
 }
 
 void kw_txn_scheduler_abandon(struct kw_worker *worker) {
-    if (!worker->txn || !worker->txn->runs) return;
-    for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
+    if (!kw_txn_scheduler_is_busy(worker)) return;
+    for (struct kw_txn_run *run = LIST_FIRST(&worker->txn->runs); run; run = LIST_NEXT(run, entry)) {
         kw_txn_queue_leave(run);
         kw_txn_abandon(run->txn);
         kw_txn_run_wake(run);
@@ -501,7 +491,7 @@ void kw_txn_scheduler_tick(struct kw_worker *worker) {
     bool sweeps = worker->index == 0 && worker->server->meta_sync && !worker->draining && !worker->stopping;
     if (sweeps) kw_txn_recovery_sweep(kw_txn_scheduler_of(worker));
     if (!worker->txn) return;
-    for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) check_stall(run);
+    for (struct kw_txn_run *run = LIST_FIRST(&worker->txn->runs); run; run = LIST_NEXT(run, entry)) check_stall(run);
     check_long_scripts(worker);
     kw_txn_waits_tick(worker->txn);
     if (kw_txn_scheduler_has_work(worker)) kw_worker_wake(worker);
@@ -514,7 +504,7 @@ void kw_txn_scheduler_stop(struct kw_worker *worker) {
 void kw_txn_scheduler_deinit(struct kw_worker *worker) {
     struct kw_txn_scheduler *scheduler = worker->txn;
     if (!scheduler) return;
-    KW_ASSERT(!scheduler->runs); /* they count as asynchronous requests, which the worker waits for */
+    KW_ASSERT(LIST_EMPTY(&scheduler->runs)); /* they count as asynchronous requests, which the worker waits for */
     kw_txn_waits_deinit(scheduler);
     kw_table_deinit(&scheduler->claims);
     kw_free(scheduler);

@@ -52,17 +52,15 @@ struct kw_txn_batch {
 
 /* A transaction in progress. */
 struct kw_txn_run {
-    struct kw_txn_run *prev, *next;
-    struct kw_txn_run *next_due;
+    LIST_ENTRY(kw_txn_run) entry;
+    STAILQ_ENTRY(kw_txn_run) due_entry;
     struct kw_txn_scheduler *scheduler;
-    struct kw_txn *txn;        /* owned */
-    struct kw_request *client; /* NULL after the reply, for a recovery, and for a batch */
-    struct kw_txn_batch batch; /* the members that have no reply yet, unless it has just one client */
-    void (*on_reply)(void *ctx, struct kw_str *reply);
-    void *ctx;
-    struct kw_watch_set *client_watches, *read_watches; /* owned; either may be NULL */
-    unsigned read_attempt;                              /* the attempt that created `read_watches` */
-    unsigned replicas;                                  /* required acks, apart from the in-sync set */
+    struct kw_txn *txn;    /* owned */
+    struct kw_txn_job job; /* without its program; its client is NULL after the reply, in a recovery and in a batch */
+    struct kw_txn_batch batch;         /* the members that have no reply yet, unless it has just one client */
+    struct kw_watch_set *read_watches; /* owned; may be NULL */
+    unsigned read_attempt;             /* the attempt that created `read_watches` */
+    unsigned replicas;                 /* required acks, apart from the in-sync set */
     uint64_t start_us;
     bool due;             /* queued in scheduler->due */
     bool used_watch_link; /* a step has run commands on the link with the client's watches, which tracks no reads */
@@ -73,8 +71,7 @@ struct kw_txn_run {
     TAILQ_ENTRY(kw_txn_run) queue_entry;
     struct kw_str claims; /* owned array */
     bool is_queued;       /* it has not started */
-    bool takes_token;
-    bool spares_home; /* it is expected not to lock the keys on its home shard */
+    bool spares_home;     /* it is expected not to lock the keys on its home shard */
 };
 
 /* A step in flight to a node. */
@@ -97,8 +94,8 @@ struct kw_txn_transfer {
 
 struct kw_txn_scheduler {
     struct kw_worker *worker;
-    struct kw_txn_run *runs;
-    struct kw_txn_run *due, *last_due; /* in the order in which they became due, so that pops keep their order */
+    LIST_HEAD(, kw_txn_run) runs;
+    STAILQ_HEAD(, kw_txn_run) due; /* in the order in which they became due, so that pops keep their order */
     struct kw_txn_transfer *completed, **completed_tail;
     struct kw_txn_replication *replications; /* owned list, by link; their WAIT has not been sent */
     struct kw_txn_replication *confirming;   /* owned list; their WAIT is in flight */

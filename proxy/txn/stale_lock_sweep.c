@@ -33,7 +33,7 @@ static unsigned replicas_of_id(const struct kw_arg *id) {
 /* Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. */
 static void recover(struct kw_txn_scheduler *scheduler, const struct kw_arg *id, unsigned slot) {
     KW_ASSERT(slot < KW_SLOT_COUNT);
-    for (const struct kw_txn_run *run = scheduler->runs; run; run = run->next) {
+    for (const struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) {
         if (kw_arg_is(id, kw_txn_id(run->txn))) return;
     }
     unsigned replicas = replicas_of_id(id);
