@@ -14,29 +14,12 @@ static void *grow(void *array, size_t count, size_t size) {
     return count & (count - 1) ? array : kw_realloc(array, (count ? 2 * count : 1) * size);
 }
 
-struct kw_txn_script *kw_txn_script_new(void) {
-    return kw_txn_script_retain(kw_calloc(1, sizeof(struct kw_txn_script)));
-}
-
-struct kw_txn_script *kw_txn_script_retain(struct kw_txn_script *script) {
-    if (script) script->references++;
-    return script;
-}
-
-void kw_txn_script_release(struct kw_txn_script *script) {
-    KW_ASSERT(!script || script->references > 0);
-    if (!script || --script->references > 0) return;
-    kw_str_deinit(&script->text);
-    kw_free(script);
-}
-
 void kw_txn_program_deinit(struct kw_txn_program *program) {
     for (size_t i = 0; i < program->key_count; i++) kw_free(program->keys[i]);
     for (size_t i = 0; i < program->source_count; i++) kw_str_deinit(&program->sources[i].text);
     kw_table_deinit(&program->key_index);
     kw_str_deinit(&program->frames);
     kw_str_deinit(&program->prefetch_prefix);
-    kw_txn_script_release(program->runtime);
     kw_free(program->commands);
     kw_free(program->keys);
     kw_free(program->sources);

@@ -43,15 +43,7 @@ struct kw_txn_source {
 struct kw_txn_script {
     struct kw_str text;
     char sha1[KW_SHA1_HEX + 1];
-    unsigned references; /* only for a script from kw_txn_script_new() */
 };
-
-/* Returns an empty script with one reference. Such a script belongs to one thread. */
-struct kw_txn_script *kw_txn_script_new(void);
-/* Adds a reference and returns the script, which may be NULL. */
-struct kw_txn_script *kw_txn_script_retain(struct kw_txn_script *script);
-/* Drops a reference, and frees the script with the last one. Accepts NULL. */
-void kw_txn_script_release(struct kw_txn_script *script);
 
 /* An empty program is all zeros. */
 struct kw_txn_program {
@@ -64,8 +56,8 @@ struct kw_txn_program {
     struct kw_table key_index;
     struct kw_txn_source *sources; /* owned; the scripts that the commands call */
     size_t source_count;
-    struct kw_txn_script *runtime; /* a reference to the hop script with sources[0] embedded, or NULL */
-    size_t home_key;               /* index of the key whose shard should run the first hop */
+    const struct kw_txn_script *runtime; /* borrowed; the hop script with sources[0] embedded, or NULL */
+    size_t home_key;                     /* index of the key whose shard should run the first hop */
     /* Owned. Unless it is empty, loops prefetch no undeclared keys without this prefix. A record does not have it. */
     struct kw_str prefetch_prefix;
     int resp;

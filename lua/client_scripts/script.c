@@ -8,7 +8,6 @@
 
 #include "base/alloc.h"
 #include "cluster/catalog/command.h"
-#include "cluster/txn/program.h"
 #include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/registry/scripts.h"
@@ -48,7 +47,7 @@ void kw_script_release(struct kw_script *script) {
     KW_ASSERT(!script || script->references > 0);
     if (!script || --script->references > 0) return;
     forget_facts(script);
-    kw_txn_script_release(script->runtime);
+    kw_str_deinit(&script->runtime.text);
     kw_free((char *)script->text.data);
     kw_free(script->function);
     kw_free(script);
@@ -263,12 +262,11 @@ struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw
     uint64_t changes = kw_scripts_changes(cache->registry);
     if (script->profile.untagged.runs + script->profile.tagged.runs < 2) return NULL; /* many are called only once */
     if (kw_script_facts_of(script)->flags & KW_SCRIPT_UNPARSED) return NULL;
-    if (!script->runtime) {
-        script->runtime = kw_txn_script_new();
-        emit_runtime(script, &script->runtime->text);
-        add_bytes(cache, script, script->runtime->text.len, 0);
+    struct kw_txn_script *runtime = &script->runtime;
+    if (!runtime->text.len) {
+        emit_runtime(script, &runtime->text);
+        add_bytes(cache, script, runtime->text.len, 0);
     }
-    struct kw_txn_script *runtime = script->runtime;
     if (script->runtime_version != changes)
         (void)kw_scripts_add(cache->registry, runtime->text.data, runtime->text.len, runtime->sha1);
     script->runtime_version = changes;

@@ -16,13 +16,13 @@
 #include "base/digest.h"
 #include "base/str.h"
 #include "base/table.h"
+#include "cluster/txn/program.h"
 #include "lua/client_scripts/cross_slot_profile.h"
 #include "lua/client_scripts/key_analysis.h"
 #include "lua/client_scripts/stats.h"
 
 struct kw_functions;
 struct kw_scripts;
-struct kw_txn_script;
 
 struct kw_script {
     struct kw_arg text; /* owned; a function has its library's. Its data is NULL while it is unknown. */
@@ -42,9 +42,9 @@ struct kw_script {
     struct kw_script_facts facts;
     unsigned command_count; /* when the text was parsed; 0 if it has not been */
     struct kw_table variants;
-    char origin[KW_SHA1_HEX + 1];  /* empty unless it is a variant */
-    char *function;                /* owned; the name of the function that it runs, or NULL */
-    struct kw_txn_script *runtime; /* a reference; NULL until it is first needed */
+    char origin[KW_SHA1_HEX + 1]; /* empty unless it is a variant */
+    char *function;               /* owned; the name of the function that it runs, or NULL */
+    struct kw_txn_script runtime; /* its text is empty until it is first needed */
     uint64_t runtime_version;
     size_t bytes;
 
@@ -101,7 +101,7 @@ struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_scr
 struct kw_script *kw_script_runnable(struct kw_script_cache *cache, struct kw_script *script);
 
 /*
- * Returns the hop script with this script embedded, which is borrowed and loaded. Returns NULL if the script has not
+ * Returns the hop script with this script embedded, which is loaded and part of `script`. Returns NULL if that has not
  * run yet, or if the parser has not accepted it: such a text could break out of the function that it is embedded in.
  */
 struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw_script *script);

@@ -209,8 +209,8 @@ struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct
         id = identify(&origin, argv, argc);
         if (req->pipeline) copy_name(origin.user, kw_arg_of(kw_pipeline_client.user(req->pipeline)));
         remember(worker, &origin, req->script, false);
-        if (!is_spread || !req->script || !req->script->runtime) continue;
-        origin.operation = hash_of(kw_arg_of(req->script->runtime->sha1)); /* the script that its hops run */
+        if (!is_spread || !req->script || !req->script->runtime.text.len) continue;
+        origin.operation = hash_of(kw_arg_of(req->script->runtime.sha1)); /* the script that its hops run */
         remember(worker, &origin, req->script, true);
     }
     mark_slot(worker->server->executions, is_spread ? -1 : req->slot);

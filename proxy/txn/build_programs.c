@@ -163,7 +163,8 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     job->client->sets_seed |= (flags & KW_SCRIPT_RANDOMSEED) != 0;
     program->needs_memory |= needs_memory(script, read_only);
     if (program->source_count == 0) {
-        program->runtime = kw_txn_script_retain(kw_script_runtime(worker->scripts.cache, script));
+        program->runtime = kw_script_runtime(worker->scripts.cache, script);
+        job->embedded = kw_script_retain(script);
     }
     kw_txn_program_add_script(program, script->name, &script->text, read_only, args, count);
     if (program->prefetch_prefix.len == 0)

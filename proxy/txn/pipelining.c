@@ -6,6 +6,7 @@
 #include "proxy/txn/pipelining.h"
 
 #include "base/alloc.h"
+#include "lua/client_scripts/script.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
@@ -96,6 +97,7 @@ void kw_txn_pass(struct kw_request *req) {
 
 void kw_txn_free_queued(struct kw_request *req) {
     kw_txn_program_deinit(&req->txn->job.program);
+    kw_script_release(req->txn->job.embedded);
     kw_free(req->txn->slots);
     kw_free(req->txn);
 }

@@ -172,6 +172,7 @@ void kw_txn_run_free(struct kw_txn_run *run) {
     kw_watch_set_free(run->job.watches);
     kw_watch_set_free(run->read_watches);
     kw_txn_free(run->txn);
+    kw_script_release(run->job.embedded);
     kw_free(run);
 }
 
@@ -379,6 +380,7 @@ void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
     run->job = *job;
     run->job.resumed_id.data = NULL; /* it was borrowed */
     job->watches = NULL;
+    job->embedded = NULL;
     run->spares_home = spares_home;
     if (job->client->wrapped_script) kw_txn_run_time_step(run, job->client->sent_us, true); /* its first hop */
     (job->resumed_id.data ? kw_txn_run_wake : kw_txn_queue_add)(run);

@@ -14,6 +14,7 @@ struct kw_worker;
 
 struct kw_txn_job {
     struct kw_txn_program program;
+    struct kw_script *embedded;   /* a reference that keeps program.runtime alive, or NULL */
     struct kw_request *client;    /* gets KW_REQF_ASYNC, so the transaction finishes even if the client disconnects */
     struct kw_watch_set *watches; /* owned; the client's WATCH state, or NULL */
     bool takes_token, expects_reads; /* see struct kw_txn_options */
@@ -26,7 +27,7 @@ struct kw_txn_job {
     void *ctx;
 };
 
-/* Starts the transaction at the end of this loop iteration. The program and the watches are moved out of `job`. */
+/* Starts the transaction at the end of this loop iteration. Everything that `job` owns is moved out of it. */
 void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job);
 
 /* Returns true if this proxy may take locks now. */

@@ -401,7 +401,7 @@ static void add_script(struct kw_txn_program *program, const struct client *clie
     kw_sha1_hex(source.data, source.len, sha1);
     kw_txn_program_add_script(program, sha1, &source, client->workload == READ, args, KW_ARRAY_LEN(args));
     /* A recovery never has the embedded script, so one transaction can use both runtimes. */
-    if (random_below(2)) program->runtime = kw_txn_script_retain(runtime_of(source.data));
+    if (random_below(2)) program->runtime = runtime_of(source.data);
 }
 
 static struct kw_txn *new_txn(struct client *client, struct kw_txn_options options) {
