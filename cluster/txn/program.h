@@ -76,6 +76,10 @@ static inline bool kw_txn_program_may_write(const struct kw_txn_program *program
     return program->writes || program->script_writes;
 }
 
+static inline bool kw_txn_program_is_lone_script(const struct kw_txn_program *program) {
+    return !program->is_multi && program->source_count > 0;
+}
+
 /* Returns the name of the first key, borrowed, or an empty string. */
 static inline struct kw_arg kw_txn_program_first_key(const struct kw_txn_program *program) {
     return program->key_count ? program->keys[0]->name : (struct kw_arg){"", 0};

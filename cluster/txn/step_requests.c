@@ -455,11 +455,6 @@ static void plan_lock(struct kw_txn *txn) {
     }
 }
 
-/* The node applies its own maxmemory rule to a script outside MULTI, in whichever hop it first writes. */
-static bool is_lone_script(const struct kw_txn_program *program) {
-    return !program->is_multi && program->source_count > 0;
-}
-
 static void plan_begin(struct kw_txn *txn) {
     const struct kw_txn_program *program = &txn->program;
     struct kw_txn_step *step = step_for(txn, txn->home_slot);
@@ -473,8 +468,10 @@ static void plan_begin(struct kw_txn *txn) {
     set_flag(&header, "distributed", txn->attempt.distributed);
     set_flag(&header, "tries_home", txn->tries_home);
     set_flag(&header, "writes", program->writes);
-    set_flag(&header, "needs_memory", program->needs_memory && (!is_lone_script(program) || txn->summary.distributed));
-    set_flag(&header, "limits_memory", program->needs_memory && is_lone_script(program));
+    /* The node applies its own maxmemory rule to a script outside MULTI, in whichever hop it first writes. */
+    bool is_lone_script = kw_txn_program_is_lone_script(program);
+    set_flag(&header, "needs_memory", program->needs_memory && (!is_lone_script || txn->summary.distributed));
+    set_flag(&header, "limits_memory", program->needs_memory && is_lone_script);
     set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
     set_flag(&header, "may_restart", !txn->wants_token || txn->tries_reads);
     put_header(step, &header, program->resp);
@@ -526,7 +523,7 @@ static void plan_hop(struct kw_txn *txn) {
     set_flag(&header, "distributed", true);
     set_flag(&header, "at_home", txn->hops.at_home);
     set_flag(&header, "has_written", txn->hops.has_written);
-    set_flag(&header, "limits_memory", txn->program.needs_memory && is_lone_script(&txn->program));
+    set_flag(&header, "limits_memory", txn->program.needs_memory && kw_txn_program_is_lone_script(&txn->program));
     set_flag(&header, "has_more", end < txn->program.command_count);
     set_flag(&header, "releases", !txn->hops.locked_on_demand);
     set_flag(&header, "deadlocked", txn->hops.deadlocked);

@@ -39,11 +39,6 @@ bool kw_script_profile_expects_home(const struct kw_script_profile *profile) {
     return profile->home_score >= HOME_THRESHOLD;
 }
 
-void kw_script_profile_record_home(struct kw_script_profile *profile, bool read_at_home) {
-    if (read_at_home && profile->home_score < MAX_HOME_SCORE) profile->home_score += HOME_REWARD;
-    if (!read_at_home && profile->home_score > 0) profile->home_score--;
-}
-
 bool kw_script_profile_tries_copies(struct kw_script_profile *profile) {
     if (profile->copy_skips == 0) return true;
     profile->copy_skips--;
@@ -54,8 +49,14 @@ bool kw_script_profile_trusts_copies(const struct kw_script_profile *profile) {
     return profile->copy_doubt < COPY_THRESHOLD;
 }
 
-void kw_script_profile_record_copies(struct kw_script_profile *profile, bool finished) {
-    if (finished && profile->copy_doubt > 0) profile->copy_doubt--;
-    if (!finished && profile->copy_doubt < MAX_COPY_DOUBT) profile->copy_doubt += COPY_PENALTY;
-    profile->copy_skips = finished || kw_script_profile_trusts_copies(profile) ? 0 : COPY_SKIPS;
+void kw_script_profile_record(struct kw_script_profile *profile, const struct kw_txn_summary *summary) {
+    if (summary->tried_copies) {
+        if (!summary->left_home && profile->copy_doubt > 0) profile->copy_doubt--;
+        if (summary->left_home && profile->copy_doubt < MAX_COPY_DOUBT) profile->copy_doubt += COPY_PENALTY;
+        profile->copy_skips = !summary->left_home || kw_script_profile_trusts_copies(profile) ? 0 : COPY_SKIPS;
+    } else {
+        if (summary->read_at_home && profile->home_score < MAX_HOME_SCORE) profile->home_score += HOME_REWARD;
+        if (!summary->read_at_home && profile->home_score > 0) profile->home_score--;
+        if (summary->better_home != SIZE_MAX) profile->home_key = (unsigned)summary->better_home;
+    }
 }

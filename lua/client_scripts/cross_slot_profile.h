@@ -51,14 +51,11 @@ void kw_script_reach_record(struct kw_script_reach *reach, const struct kw_txn_s
 /* Returns true if a call with keys on several shards is likely enough to only read on its home shard. */
 bool kw_script_profile_expects_home(const struct kw_script_profile *profile);
 
-/* Records whether a completed call with keys on several shards only read on its home shard. */
-void kw_script_profile_record_home(struct kw_script_profile *profile, bool read_at_home);
-
 /* Returns true if the next call with a contended key should try to finish with copies of its other keys. */
 bool kw_script_profile_tries_copies(struct kw_script_profile *profile);
 
 /* Returns true if such a call is likely enough to finish that calls need not take turns on the contended key. */
 bool kw_script_profile_trusts_copies(const struct kw_script_profile *profile);
 
-/* Records whether such a call has finished on its home shard. */
-void kw_script_profile_record_copies(struct kw_script_profile *profile, bool finished);
+/* Records a completed call with keys on several shards, which was the only command of its transaction. */
+void kw_script_profile_record(struct kw_script_profile *profile, const struct kw_txn_summary *summary);

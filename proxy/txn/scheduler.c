@@ -180,13 +180,6 @@ static struct kw_script_profile *profile_of(struct kw_txn_scheduler *scheduler, 
     return &kw_script_of_digest(scheduler->worker->scripts.cache, (struct kw_arg){source->sha1, KW_SHA1_HEX})->profile;
 }
 
-/* Returns the profile of a program that consists of one script call, and otherwise NULL. */
-static struct kw_script_profile *single_script_profile(struct kw_txn_scheduler *scheduler,
-                                                       const struct kw_txn_program *program) {
-    bool is_single = !program->is_multi && program->source_count == 1;
-    return is_single ? profile_of(scheduler, program->sources) : NULL;
-}
-
 static void update_script_profiles(struct kw_txn_run *run) {
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
     const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
@@ -197,16 +190,8 @@ static void update_script_profiles(struct kw_txn_run *run) {
         struct kw_script_profile *profile = profile_of(run->scheduler, source);
         kw_script_reach_record(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
                                kw_worker_now_us(run->scheduler->worker));
+        if (summary->ran && summary->distributed && !program->is_multi) kw_script_profile_record(profile, summary);
     }
-    struct kw_script_profile *single =
-        summary->ran && summary->distributed ? single_script_profile(run->scheduler, program) : NULL;
-    if (!single) return;
-    if (summary->tried_copies) {
-        kw_script_profile_record_copies(single, !summary->left_home);
-        return;
-    }
-    kw_script_profile_record_home(single, summary->read_at_home);
-    if (summary->better_home != SIZE_MAX) single->home_key = (unsigned)summary->better_home;
 }
 
 /* The fastest step shows how much of each further round trip was spent in the network. */
@@ -345,7 +330,8 @@ static void drive(struct kw_txn_run *run) {
 static bool choose_home(struct kw_txn_scheduler *scheduler, struct kw_txn_job *job, struct kw_txn_options *options) {
     enum { MAX_COPIED_KEYS = 16 };
     struct kw_txn_program *program = &job->program;
-    struct kw_script_profile *profile = single_script_profile(scheduler, program);
+    struct kw_script_profile *profile =
+        kw_txn_program_is_lone_script(program) ? profile_of(scheduler, program->sources) : NULL;
     size_t hottest = job->watches ? SIZE_MAX : kw_txn_hottest_key(scheduler->worker, program);
     /* A node tracks no reads of a copy. */
     bool may_copy = profile && program->script_writes && !job->takes_token && !job->expects_reads &&
