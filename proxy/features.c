@@ -23,7 +23,7 @@
 #include "proxy/scripting/scripting.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/cross_slot.h"
-#include "proxy/txn/pipelining.h"
+#include "proxy/txn/scheduler.h"
 
 /* Commands that share a handler. */
 #define kw_cmd_readwrite                     kw_cmd_readonly

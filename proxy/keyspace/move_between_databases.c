@@ -27,7 +27,6 @@
 #include "proxy/session/call.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
-#include "proxy/txn/scheduler.h"
 
 enum { TRIES_MAX = 20 };
 enum step { READ, WRITE, DELETE };
@@ -255,7 +254,7 @@ bool kw_copy_as_script(const struct kw_session *session, const struct kw_arg *ar
 /* Starts the command, or writes `error`. The client must have no other request in flight. */
 static void run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                      uint8_t replicas, struct kw_str *error) {
-    if (kw_txn_scheduler_can_lock(session->worker)) {
+    if (session->worker->server->may_lock) {
         struct kw_str call = {0};
         unsigned slots[2];
         if (kw_copy_as_script(session, argv, argc, &call, slots, error))

@@ -30,8 +30,8 @@ static const struct form *find_form(const struct kw_command *cmd) {
     return NULL;
 }
 
-/* Returns false and appends the same error as Redis if the timeout is invalid. */
-static bool parse_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *deadline_us, struct kw_str *error) {
+/* Appends the same error as Redis if the timeout is invalid. */
+static void parse_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *deadline_us, struct kw_str *error) {
     char text[64], *end = text;
     size_t len = arg->len < sizeof(text) ? arg->len : 0;
     if (len) memcpy(text, arg->data, len);
@@ -46,7 +46,6 @@ static bool parse_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *d
     } else {
         *deadline_us = seconds > 0 && seconds < 1e10 ? now_us + (uint64_t)(seconds * 1e6) : UINT64_MAX;
     }
-    return error->len == 0;
 }
 
 /* Fills in `spec` from the arguments of a pop. Returns false if its key count is invalid. */
@@ -74,8 +73,8 @@ static bool parse_pop_args(const struct form *form, const struct kw_arg *argv, s
     return true;
 }
 
-/* Returns false and appends an error if the timeout is invalid. */
-static bool parse_stream_args(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, uint64_t now_us,
+/* Appends an error if the timeout is invalid. */
+static void parse_stream_args(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, uint64_t now_us,
                               struct kw_txn_wait_spec *spec, struct kw_str *error) {
     struct kw_key_positions keys;
     long long ms = 0;
@@ -86,7 +85,6 @@ static bool parse_stream_args(const struct kw_command *cmd, const struct kw_arg 
     spec->keys = argv + argc - 2 * spec->key_count;
     spec->streams = kw_streams_new(argv, argc, spec->key_count, &ms, error);
     spec->deadline_us = ms > 0 && ms < INT64_MAX / 1000 ? now_us + (uint64_t)ms * 1000 : UINT64_MAX;
-    return spec->streams != NULL;
 }
 
 bool kw_cross_slot_try_block(const struct kw_call *call) {
@@ -104,18 +102,17 @@ bool kw_cross_slot_try_block(const struct kw_call *call) {
     uint64_t now_us = kw_worker_now_us(session->worker);
     struct kw_txn_wait_spec spec = {0};
     struct kw_str frame = {0};
-    struct kw_arg where = {0};
-    if (!form && cmd->serving->timeout != KW_TIMEOUT_AFTER_BLOCK) {
+    const struct kw_arg where = kw_arg_of(form && form->where ? form->where : "");
+    if (form) {
+        if (!parse_pop_args(form, argv, argc, &where, &spec)) return false; /* a node reports the error */
+        parse_timeout(timeout, now_us, &spec.deadline_us, &frame);
+    } else if (cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK) {
+        parse_stream_args(cmd, argv, argc, now_us, &spec, &frame);
+    } else {
         kw_str_resp_error(&frame, "CROSSSLOT Cannot run '%s' across slots. Give the keys a common hash tag.",
                           cmd->name);
-        kw_command_send_reply(session, &frame);
-        kw_str_deinit(&frame);
-        return true;
     }
-    if (form && form->where) where = (struct kw_arg){form->where, strlen(form->where)};
-    if (form && !parse_pop_args(form, argv, argc, &where, &spec)) return false; /* a node reports the error */
-    if (form ? parse_timeout(timeout, now_us, &spec.deadline_us, &frame)
-             : parse_stream_args(cmd, argv, argc, now_us, &spec, &frame)) {
+    if (frame.len == 0) {
         struct kw_request *req = kw_request_new_async(pipeline, cmd);
         req->replicas = call->replicas;
         if (pipeline->ns) kw_names_mark(req, pipeline->ns);

@@ -290,14 +290,13 @@ static bool key_of(const struct kw_str *reply, struct kw_arg *key) {
 
 /* Flattens the reply of LMPOP or ZMPOP to that of BLPOP or BZPOPMIN. */
 static void reshape(const struct wait *wait, struct kw_str *reply) {
-    static const size_t inner[] = {
-        [KW_SHAPE_ELEMENT] = sizeof("*1\r\n") - 1, [KW_SHAPE_MEMBER] = sizeof("*1\r\n*2\r\n") - 1};
+    bool has_score = wait->spec.shape == KW_SHAPE_MEMBER;
     struct kw_arg key;
     struct kw_str out = {0};
     if (wait->spec.shape == KW_SHAPE_SAME || !key_of(reply, &key)) return;
-    const char *rest = key.data + key.len + 2 + inner[wait->spec.shape];
+    const char *rest = key.data + key.len + strlen(has_score ? "\r\n*1\r\n*2\r\n" : "\r\n*1\r\n");
     if (rest > reply->data + reply->len) return;
-    kw_str_resp_array(&out, wait->spec.shape == KW_SHAPE_MEMBER ? 3 : 2);
+    kw_str_resp_array(&out, has_score ? 3 : 2);
     kw_str_resp_bulk(&out, key.data, key.len);
     kw_str_append(&out, rest, (size_t)(reply->data + reply->len - rest));
     kw_str_deinit(reply);

@@ -29,7 +29,6 @@
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
 #include "proxy/txn/blocking_wait.h"
-#include "proxy/txn/pipelining.h"
 #include "proxy/txn/scheduler.h"
 #include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/upstream.h"
@@ -209,7 +208,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
                                              .max_bytes = kw_server_limits(worker->server)->cross_slot_max_bytes,
                                              .prefetch_prefix = {prefix.data, prefix.len},
                                              .read_only = read_only,
-                                             .can_lock = !read_only && kw_txn_scheduler_can_lock(worker),
+                                             .can_lock = !read_only && worker->server->may_lock,
                                              .needs_memory = needs_memory(script, read_only)};
     kw_str_resp_array(frame, KW_WRAPPED_CALL_ARG + call->argc);
     kw_str_resp_text(frame, verb);
@@ -220,7 +219,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     kw_str_deinit(&prefix);
     kw_str_resp_text(frame, verb);
     kw_str_resp_bulk(frame, script->name, KW_SHA1_HEX);
-    for (size_t i = 2; i < call->argc; i++) kw_str_resp_bulk(frame, call->argv[i].data, call->argv[i].len);
+    kw_resp_args(frame, call->argv + 2, call->argc - 2);
     return true;
 }
 
@@ -315,8 +314,9 @@ static void save_command(struct kw_worker *worker, struct kw_request *req, const
     kw_str_deinit(&frame);
 }
 
-/* Starts a command that kw_cross_slot_accepts() allowed, without blocking. Its arguments must be contiguous. */
+/* Starts a command that kw_cross_slot_accepts() allowed. Its arguments must be contiguous. */
 static void begin_command(const struct kw_call *call) {
+    if (kw_cross_slot_try_block(call)) return;
     struct kw_session *session = call->session;
     struct kw_txn_job job = {.program.resp = kw_session_resp(session),
                              .client = new_request(session, call->cmd, call->replicas)};
@@ -368,18 +368,13 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
 
 /* ---- WATCH */
 
-static void remember_watched(struct kw_session *session, const struct kw_arg *argv, size_t argc) {
-    struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;
-    for (size_t i = 1; i < argc; i++) kw_str_resp_bulk(&cold->watched, argv[i].data, argv[i].len);
-}
-
 bool kw_cross_slot_record_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
                                 const struct kw_plan *plan) {
     const struct kw_pipeline *pipeline = &session->pipeline;
     if (plan->cross_slot || kw_watch_spans_slots(pipeline) ||
         (kw_watch_is_active(pipeline) && kw_watch_slot(pipeline) != plan->slot))
         return true;
-    remember_watched(session, argv, argc);
+    kw_resp_args(&kw_session_cold(session)->pipeline.watched, argv + 1, argc - 1);
     return false;
 }
 
@@ -402,7 +397,7 @@ static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str
  */
 void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames) {
     const struct kw_str *watched = &session->pipeline.cold->watched;
-    if (!kw_txn_scheduler_can_lock(session->worker) || watched->len == 0) return;
+    if (!session->worker->server->may_lock || watched->len == 0) return;
     struct kw_txn_program used = {0};
     struct kw_str unused = {0};
     size_t count = 0;
@@ -439,7 +434,7 @@ static void on_watching(void *ctx, bool unchanged) {
 static void begin_watch(const struct kw_call *call) {
     struct kw_session *session = call->session;
     struct pending_watch *pending = kw_malloc(sizeof(*pending));
-    remember_watched(session, call->argv, call->argc);
+    kw_resp_args(&kw_session_cold(session)->pipeline.watched, call->argv + 1, call->argc - 1);
     struct kw_watch_set *set = kw_watch_widen(&session->pipeline);
     for (size_t i = 1; i < call->argc; i++) kw_watch_set_add(set, &call->argv[i], NULL);
     *pending = (struct pending_watch){session->worker, new_request(session, call->cmd, 0)};
@@ -449,10 +444,6 @@ static void begin_watch(const struct kw_call *call) {
 }
 
 /* ---- Stages of dispatch */
-
-static void begin_any(const struct kw_call *call) {
-    if (!kw_cross_slot_try_block(call)) begin_command(call);
-}
 
 /* Starts a cross-slot operation. One that cannot wait in the pipeline first waits for all earlier commands. */
 static bool run(const struct kw_call *call, void (*begin)(const struct kw_call *call)) {
@@ -474,7 +465,7 @@ bool kw_cross_slot_run_leaving(const struct kw_call *call, int slot) {
     struct kw_worker *worker = session->worker;
     struct kw_str *frame = &worker->scratch;
     kw_str_clear(frame);
-    if (slot < 0 || !wrap_script(call, (unsigned)slot, frame)) return run(call, begin_any);
+    if (slot < 0 || !wrap_script(call, (unsigned)slot, frame)) return run(call, begin_command);
     struct kw_request *req = kw_command_enqueue(session, call->cmd, slot);
     req->wrapped_script = true;
     req->sets_seed = call->plan.flags & KW_SCRIPT_RANDOMSEED;
@@ -495,7 +486,7 @@ bool kw_cross_slot_run_or_reject(const struct kw_call *call, const struct kw_pla
     if (kw_cluster_rejects(session, cmd, &worker->scratch)) {
         /* The error is already in worker->scratch. */
     } else if (plan->kind == KW_PLAN_SPLIT || plan->cross_slot) {
-        if (kw_cross_slot_accepts(cmd, &worker->scratch)) return run(call, begin_any);
+        if (kw_cross_slot_accepts(cmd, &worker->scratch)) return run(call, begin_command);
     } else {
         kw_names_clean(session->pipeline.ns, plan->error, &worker->scratch);
     }

@@ -1,5 +1,5 @@
 /*
- * Turns a client's commands into cross-slot transactions, which then wait in its pipeline (proxy/txn/pipelining.h).
+ * Turns a client's commands into cross-slot transactions, which then wait in its pipeline (proxy/txn/pipelining.c).
  * Call these functions on the worker's thread.
  */
 #pragma once

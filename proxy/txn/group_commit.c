@@ -9,7 +9,6 @@
  * Members must not suffer from each other. Each one gets its reply as soon as its own shards have run it. If the batch
  * fails or stalls before its commit point, each one goes back to its pipeline and runs alone.
  */
-#include "base/alloc.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"

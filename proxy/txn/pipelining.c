@@ -3,11 +3,10 @@
  * requests for any of its slots. The pass that finds nothing ahead of it starts it. The transactions that one pass
  * starts become one batch (group_commit.c), so they need not wait for each other.
  */
-#include "proxy/txn/pipelining.h"
-
 #include "base/alloc.h"
 #include "lua/client_scripts/script.h"
 #include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/order.h"
@@ -45,7 +44,7 @@ void kw_txn_enqueue(struct kw_txn_job *job) {
         .slots = kw_calloc(program->key_count + 1, sizeof(*queued->slots)),
         .slot_count = program->key_count,
         .replicas = req->replicas,
-        .may_merge = !is_alone && !program->needs_hops && kw_txn_scheduler_can_lock(worker),
+        .may_merge = !is_alone && !program->needs_hops && worker->server->may_lock,
         .only_reads = !program->writes && (!program->script_writes || job->expects_reads),
         .follows_all = is_alone || job->may_publish,
     };

@@ -90,10 +90,6 @@ static void on_conflict(void *ctx, unsigned slot) {
     kw_contention_add(slot, KW_CONTENTION_RETRIED, kw_worker_now_s(ctx));
 }
 
-bool kw_txn_scheduler_can_lock(struct kw_worker *worker) {
-    return worker->server->may_lock;
-}
-
 static unsigned required_replicas(const struct kw_worker *worker, unsigned replicas) {
     unsigned durable = kw_server_limits(worker->server)->durable;
     return replicas > durable ? replicas : durable;

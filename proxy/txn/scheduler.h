@@ -30,8 +30,15 @@ struct kw_txn_job {
 /* Starts the transaction at the end of this loop iteration. Everything that `job` owns is moved out of it. */
 void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job);
 
-/* Returns true if this proxy may take locks now. */
-bool kw_txn_scheduler_can_lock(struct kw_worker *worker);
+/*
+ * Likewise, once the earlier requests in its slots have completed. job->client must be the last request in its
+ * pipeline. As for any request, only the order within each slot is kept, and a message follows all earlier writes.
+ */
+void kw_txn_enqueue(struct kw_txn_job *job);
+
+/* These implement `pass_txn` and `free_txn` in core/features.h. */
+void kw_txn_pass(struct kw_request *req);
+void kw_txn_free_queued(struct kw_request *req);
 
 /*
  * Writes a transaction name that is unique across proxies. `replicas` is the durability that the transaction's key

@@ -20,7 +20,7 @@ struct kw_txn_timing {
 };
 
 /*
- * A transaction in its client's pipeline (pipelining.h). Its request owns it. While it is a member of a batch, only the
+ * A transaction in its client's pipeline (pipelining.c). Its request owns it. While it is a member of a batch, only the
  * batch's worker may change the fields from `next` on, and no worker may change the program.
  */
 struct kw_queued_txn {
