@@ -44,7 +44,8 @@ kw_text kw_emulate_each(kw_emulation *e, kw_list keys, bool writes, kw_key_actio
     return kw_scatter_end(e->hop) ? error : KW_SUSPENDED;
 }
 
-kw_text kw_run_on_key(kw_emulation *e, kw_text key, size_t index, const void *data) {
+/* An action that runs the command in `data`, a string, on the key. */
+static kw_text run_on_key(kw_emulation *e, kw_text key, size_t index, const void *data) {
     (void)index;
     return kw_emulate_send(e, LIST({data, strlen(data)}, key), 0);
 }
@@ -78,29 +79,33 @@ long long kw_sum(const kw_text *replies, size_t count) {
 }
 
 kw_text kw_find_types(kw_emulation *e, kw_text *source, kw_text *destination) {
-    kw_text *types, error = kw_emulate_each(e, (kw_list){e->keys, 2}, false, kw_run_on_key, "TYPE", &types);
+    kw_text *types, error = kw_emulate_each(e, (kw_list){e->keys, 2}, false, run_on_key, "TYPE", &types);
     *source = kw_reply_string(types[0]);
     *destination = kw_reply_string(types[1]);
     return error;
 }
 
+kw_list kw_concat(const kw_emulation *e, kw_list first, kw_list second) {
+    kw_buffer both = {.arena = e->arena};
+    kw_buffer_append(&both, first.items, first.count * sizeof(kw_text));
+    kw_buffer_append(&both, second.items, second.count * sizeof(kw_text));
+    return kw_buffer_list(&both);
+}
+
 /* Returns `first`, followed by the command's arguments from `start` up to `end`. */
-static kw_buffer with_arguments(const kw_emulation *e, kw_list first, size_t start, size_t end) {
-    kw_buffer argv = {.arena = e->arena};
-    kw_buffer_append(&argv, first.items, first.count * sizeof(kw_text));
-    for (size_t i = start; i < end; i++) kw_buffer_push(&argv, e->argv.items[i]);
-    return argv;
+static kw_list with_arguments(const kw_emulation *e, kw_list first, size_t start, size_t end) {
+    return kw_concat(e, first, start < end ? (kw_list){e->argv.items + start, end - start} : (kw_list){0});
 }
 
 /* ---- Strings and key names */
 
 static kw_text count_keys(kw_emulation *e) {
-    kw_text *counts, error = kw_emulate_each(e, keys_of(e), e->writes, kw_run_on_key, e->name.bytes, &counts);
+    kw_text *counts, error = kw_emulate_each(e, keys_of(e), e->writes, run_on_key, e->name.bytes, &counts);
     return error.length ? error : kw_integer_reply(e, kw_sum(counts, e->key_count));
 }
 
 static kw_text mget(kw_emulation *e) {
-    kw_text *values, error = kw_emulate_each(e, keys_of(e), false, kw_run_on_key, "MGET", &values);
+    kw_text *values, error = kw_emulate_each(e, keys_of(e), false, run_on_key, "MGET", &values);
     if (error.length) return error;
     for (size_t i = 0; i < e->key_count; i++) {
         kw_list value = kw_reply_strings(e->arena, values[i]);
@@ -111,10 +116,8 @@ static kw_text mget(kw_emulation *e) {
 
 /* `data` is a list of options. */
 static kw_text set_key(kw_emulation *e, kw_text key, size_t index, const void *data) {
-    const kw_list *options = data;
-    kw_buffer argv = with_arguments(e, LIST(TEXT("SET"), key, e->argv.items[e->positions[index] + 1]), 0, 0);
-    kw_buffer_append(&argv, options->items, options->count * sizeof(kw_text));
-    return kw_emulate_send(e, kw_buffer_list(&argv), 0);
+    kw_list set = LIST(TEXT("SET"), key, e->argv.items[e->positions[index] + 1]);
+    return kw_emulate_send(e, kw_concat(e, set, *(const kw_list *)data), 0);
 }
 
 /* MSET, MSETNX and MSETEX. SET accepts more options than MSETEX, so the server must check them first. */
@@ -126,9 +129,8 @@ static kw_text mset(kw_emulation *e) {
         return kw_arena_join(e->arena,
                              LIST(TEXT("-ERR wrong number of arguments for '"), e->name, TEXT("' command\r\n")));
     if (end < e->argv.count) {
-        kw_buffer argv = with_arguments(e, LIST(e->name, TEXT("1"), e->keys[0], TEXT("")), end, e->argv.count);
         kw_emulation one_pair = *e;
-        one_pair.argv = kw_buffer_list(&argv);
+        one_pair.argv = with_arguments(e, LIST(e->name, TEXT("1"), e->keys[0], TEXT("")), end, e->argv.count);
         one_pair.key_count = 1;
         kw_text invalid = kw_check_arguments(&one_pair, TEXT(""));
         if (invalid.length) return invalid;
@@ -142,7 +144,7 @@ static kw_text mset(kw_emulation *e) {
             required = wanted;
     }
     kw_text *exists,
-        error = required < 0 ? TEXT("") : kw_emulate_each(e, keys_of(e), false, kw_run_on_key, "EXISTS", &exists);
+        error = required < 0 ? TEXT("") : kw_emulate_each(e, keys_of(e), false, run_on_key, "EXISTS", &exists);
     if (error.length) return error;
     if (required >= 0 && kw_sum(exists, e->key_count) != required) return TEXT(":0\r\n");
     kw_list set_options = kw_buffer_list(&options);
@@ -189,7 +191,7 @@ static kw_text smove(kw_emulation *e) {
 
 /* Finds the first key that exists, or else the last one. Returns like kw_emulate_each(). */
 static kw_text find_first_existing(kw_emulation *e, const kw_text **key) {
-    kw_text *exists, error = kw_emulate_each(e, keys_of(e), false, kw_run_on_key, "EXISTS", &exists);
+    kw_text *exists, error = kw_emulate_each(e, keys_of(e), false, run_on_key, "EXISTS", &exists);
     size_t index = 0;
     while (index + 1 < e->key_count && kw_reply_head(exists[index]).integer == 0) index++;
     *key = &e->keys[index];
@@ -203,8 +205,8 @@ static kw_text pop_many(kw_emulation *e) {
     if (!kw_text_to_integer(e->argv.items[1], &count)) return TEXT("-ERR numkeys should be greater than 0\r\n");
     kw_text error = e->argv.count == 2 + e->key_count ? KW_SYNTAX_ERROR : find_first_existing(e, &key);
     if (error.length) return error;
-    kw_buffer argv = with_arguments(e, LIST(e->name, TEXT("1"), *key), 2 + e->key_count, e->argv.count);
-    return finish_with(e, (kw_list){key, 1}, kw_buffer_list(&argv));
+    kw_list argv = with_arguments(e, LIST(e->name, TEXT("1"), *key), 2 + e->key_count, e->argv.count);
+    return finish_with(e, (kw_list){key, 1}, argv);
 }
 
 /* BLPOP, BRPOP, BZPOPMIN and BZPOPMAX, without the "B". */
@@ -237,8 +239,7 @@ static kw_text remove_timeout(kw_emulation *e) {
     if (seconds > 9e15) return TEXT("-ERR timeout is out of range\r\n");
     if (seconds < 0) return TEXT("-ERR timeout is negative\r\n");
     e->name = kw_text_from(e->name, 1);
-    kw_buffer argv = with_arguments(e, LIST(e->name), at == 1 ? 2 : 1, at == 1 ? e->argv.count : at);
-    e->argv = kw_buffer_list(&argv);
+    e->argv = with_arguments(e, LIST(e->name), at == 1 ? 2 : 1, at == 1 ? e->argv.count : at);
     return TEXT("");
 }
 
@@ -254,10 +255,8 @@ static kw_text stream_id(const kw_emulation *e, size_t index) {
 }
 
 static kw_text read_stream(kw_emulation *e, kw_text key, size_t index, const void *data) {
-    kw_buffer argv = with_arguments(e, ((const stream_read *)data)->options, 0, 0);
-    kw_buffer_push(&argv, key);
-    kw_buffer_push(&argv, stream_id(e, index));
-    return kw_emulate_send(e, kw_buffer_list(&argv), e->is_resp3 ? KW_CALL_RESP3 : 0);
+    kw_list argv = kw_concat(e, ((const stream_read *)data)->options, LIST(key, stream_id(e, index)));
+    return kw_emulate_send(e, argv, e->is_resp3 ? KW_CALL_RESP3 : 0);
 }
 
 /* Returns the error that XREADGROUP would return for the stream, in which case that changes nothing. */
@@ -274,7 +273,7 @@ static kw_text check_stream(kw_emulation *e, kw_text key, size_t index, const vo
 
 /* Returns an error or an empty text. */
 static kw_text parse_stream_read(kw_emulation *e, stream_read *read) {
-    kw_buffer options = with_arguments(e, LIST(e->name), 0, 0);
+    kw_buffer options = {.arena = e->arena};
     size_t end = e->positions[0];
     long long timeout_ms;
     for (size_t at = 1, next; at < end; at = next) {
@@ -289,7 +288,7 @@ static kw_text parse_stream_read(kw_emulation *e, stream_read *read) {
         else if (timeout_ms < 0)
             return TEXT("-ERR timeout is negative\r\n");
     }
-    read->options = kw_buffer_list(&options);
+    read->options = kw_concat(e, LIST(e->name), kw_buffer_list(&options));
     return TEXT("");
 }
 

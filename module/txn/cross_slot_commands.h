@@ -34,8 +34,8 @@ kw_text kw_emulate_call(kw_emulation *e, bool writes, kw_list argv);
 /* Makes one call for each key, in any order. Returns the first error or an empty text. `replies` may be NULL. */
 kw_text kw_emulate_each(kw_emulation *e, kw_list keys, bool writes, kw_key_action *action, const void *data,
                         kw_text **replies);
-/* An action that runs the command in `data`, a string, on the key. */
-kw_key_action kw_run_on_key;
+/* Returns the items of `first`, followed by those of `second`. */
+kw_list kw_concat(const kw_emulation *e, kw_list first, kw_list second);
 kw_text kw_integer_reply(kw_emulation *e, long long integer);
 kw_text kw_null_reply(const kw_emulation *e, bool is_array);
 /* A string without bytes becomes a null. */

@@ -149,15 +149,12 @@ static kw_text do_nothing(kw_emulation *e, kw_text key, size_t index, const void
  */
 static kw_text visit_keys(kw_emulation *e) {
     kw_text upcoming;
-    kw_buffer keys = {.arena = e->arena};
     if (e->has_visited_keys) return TEXT("");
     e->has_visited_keys = true;
     if (kw_call_start(e->hop, &(kw_call){.name = e->name}, &upcoming))
         upcoming = kw_call_finish(e->hop, kw_array_reply(e, kw_hop_upcoming_keys(e->hop)));
-    kw_list others = kw_reply_strings(e->arena, upcoming);
-    kw_buffer_append(&keys, e->keys, e->key_count * sizeof(kw_text));
-    kw_buffer_append(&keys, others.items, others.count * sizeof(kw_text));
-    return kw_emulate_each(e, kw_buffer_list(&keys), false, do_nothing, NULL, NULL);
+    kw_list keys = kw_concat(e, (kw_list){e->keys, e->key_count}, kw_reply_strings(e->arena, upcoming));
+    return kw_emulate_each(e, keys, false, do_nothing, NULL, NULL);
 }
 
 /* Makes a payload available in the slot of `neighbor`, and returns it or an error. */
@@ -291,12 +288,9 @@ kw_text kw_emulate_store_range(kw_emulation *e) {
 }
 
 static kw_list written_keys(kw_emulation *e) {
-    kw_buffer query = {.arena = e->arena}, keys = {.arena = e->arena};
-    kw_buffer_push(&query, TEXT("COMMAND"));
-    kw_buffer_push(&query, TEXT("GETKEYSANDFLAGS"));
-    kw_buffer_append(&query, e->argv.items, e->argv.count * sizeof(kw_text));
-    kw_list entries =
-        kw_reply_elements(e->arena, e->hop->step->server->call(e->arena, kw_buffer_list(&query), KW_CALL_READ));
+    kw_buffer keys = {.arena = e->arena};
+    kw_list query = kw_concat(e, LIST(TEXT("COMMAND"), TEXT("GETKEYSANDFLAGS")), e->argv);
+    kw_list entries = kw_reply_elements(e->arena, e->hop->step->server->call(e->arena, query, KW_CALL_READ));
     for (size_t i = 0; i < entries.count; i++) {
         kw_list entry = kw_reply_elements(e->arena, entries.items[i]);
         if (entry.count == 2 && !kw_text_contains(entry.items[1], "+RO\r"))
@@ -409,14 +403,12 @@ kw_text kw_emulate_on_copies(kw_emulation *e) {
 typedef struct {
     kw_text by, destination; /* without bytes if there is none */
     kw_buffer patterns;      /* of GET */
-    kw_buffer plain;         /* a SORT_RO with the options that a cluster node accepts, except for BY */
+    kw_buffer plain;         /* the options that a cluster node accepts, except for BY */
     bool is_unsorted, is_alphabetical, is_descending;
     long long offset, count;
 } sort_options;
 
 static bool parse_sort(kw_emulation *e, sort_options *sort) {
-    kw_buffer_push(&sort->plain, TEXT("SORT_RO"));
-    kw_buffer_push(&sort->plain, e->keys[0]);
     for (size_t at = 2, count; at < e->argv.count; at += count) {
         const kw_text *words = e->argv.items + at;
         bool is_store = kw_text_is(words[0], "store") && kw_text_is(e->name, "sort");
@@ -524,7 +516,8 @@ static kw_text sort_elements(kw_emulation *e, sort_options *sort, kw_list *eleme
     }
     kw_list order = LIST(TEXT("BY"), TEXT("nosort"), TEXT("LIMIT"), TEXT("0"), TEXT("-1"));
     if (keeps_order) kw_buffer_append(&sort->plain, order.items, (by_pattern ? order.count : 2) * sizeof(kw_text));
-    kw_text reply = kw_emulate_call(e, false, kw_buffer_list(&sort->plain));
+    kw_text reply =
+        kw_emulate_call(e, false, kw_concat(e, LIST(TEXT("SORT_RO"), e->keys[0]), kw_buffer_list(&sort->plain)));
     *elements = kw_reply_strings(e->arena, reply);
     return kw_reply_is_error(reply) ? reply : by_pattern ? sort_by_pattern(e, sort, elements) : TEXT("");
 }

@@ -85,50 +85,16 @@ bool kw_copies_open(kw_hop *h) {
 
 /* The effect of these commands depends only on their arguments and on their one key. */
 static bool is_repeatable(kw_text name) {
-    static const char *const names[] = {"append",
-                                        "decr",
-                                        "decrby",
-                                        "del",
-                                        "expire",
-                                        "expireat",
-                                        "getdel",
-                                        "getset",
-                                        "hdel",
-                                        "hincrby",
-                                        "hincrbyfloat",
-                                        "hmset",
-                                        "hset",
-                                        "hsetnx",
-                                        "incr",
-                                        "incrby",
-                                        "incrbyfloat",
-                                        "lpop",
-                                        "lpush",
-                                        "lrem",
-                                        "lset",
-                                        "ltrim",
-                                        "persist",
-                                        "pexpire",
-                                        "pexpireat",
-                                        "psetex",
-                                        "rpop",
-                                        "rpush",
-                                        "sadd",
-                                        "set",
-                                        "setex",
-                                        "setnx",
-                                        "srem",
-                                        "unlink",
-                                        "zadd",
-                                        "zincrby",
-                                        "zpopmax",
-                                        "zpopmin",
-                                        "zrem",
-                                        "zremrangebylex",
-                                        "zremrangebyrank",
-                                        "zremrangebyscore",
-                                        NULL};
-    return is_one_of(name, names);
+    static const char *const generic[] = {"del",     "expire",    "expireat", "persist",
+                                          "pexpire", "pexpireat", "unlink",   NULL};
+    static const char *const strings[] = {"append", "getdel", "getset", "psetex", "set", "setex", "setnx", NULL};
+    static const char *const counters[] = {"decr", "decrby", "incr", "incrby", "incrbyfloat", NULL};
+    static const char *const hashes[] = {"hdel", "hincrby", "hincrbyfloat", "hmset", "hset", "hsetnx", NULL};
+    static const char *const lists[] = {"lpop", "lpush", "lrem", "lset", "ltrim", "rpop", "rpush", NULL};
+    static const char *const sets[] = {"sadd", "srem", "zadd", "zincrby", "zpopmax", "zpopmin", "zrem", NULL};
+    static const char *const ranges[] = {"zremrangebylex", "zremrangebyrank", "zremrangebyscore", NULL};
+    return is_one_of(name, counters) || is_one_of(name, hashes) || is_one_of(name, strings) ||
+           is_one_of(name, generic) || is_one_of(name, lists) || is_one_of(name, sets) || is_one_of(name, ranges);
 }
 
 /* That time may have passed when the write is repeated. The key is then deleted, so no later write is predictable. */
@@ -168,8 +134,7 @@ bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply) {
     key_copy *copy = kw_table_get(&h->copies, call->keys.items[0]);
     kw_text temporary = kw_slot_key(&s->scratch, h->entry_slot, "tmp:1", TEXT(""));
     if (!copy || !copy->payload.bytes || ++h->copy_calls > MAX_CALLS || !restore(s, copy, temporary)) return false;
-    size_t size = call->argv.count * sizeof(kw_text);
-    kw_text *argv = memcpy(kw_arena_alloc(&s->scratch, size), call->argv.items, size);
+    kw_text *argv = kw_arena_copy_list(&s->scratch, call->argv);
     argv[1] = temporary;
     unsigned flags = KW_CALL_CLIENT | KW_CALL_LOCAL | (h->resp == 3 ? KW_CALL_RESP3 : 0);
     *reply = s->server->call(&s->scratch, (kw_list){argv, call->argv.count}, flags | (call->writes ? 0 : KW_CALL_READ));
