@@ -16,7 +16,7 @@ enum {
 typedef struct {
     kw_text id; /* of the primary */
     int middle;
-    uint64_t span;
+    uint64_t size;
 } shard_range;
 
 static kw_text ask_node(kw_emulation *e, kw_list argv) {
@@ -68,14 +68,10 @@ static kw_text find_shards(kw_emulation *e, kw_list *shards) {
             if (owner.count < 3) continue;
             uint64_t first = (uint64_t)kw_reply_head(range.items[0]).integer % KW_SLOTS;
             uint64_t last = (uint64_t)kw_reply_head(range.items[1]).integer % KW_SLOTS;
-            shard_range *largest = kw_table_get(&seen, owner.items[2]);
-            if (!largest) {
-                largest = kw_table_put(&seen, e->arena, owner.items[2], sizeof *largest);
-                kw_buffer_push(&ids, owner.items[2]);
-            } else if (last - first <= largest->span) {
-                continue;
-            }
-            largest->span = last - first;
+            shard_range *largest = kw_table_put(&seen, e->arena, owner.items[2], sizeof *largest);
+            if (largest->size == 0) kw_buffer_push(&ids, owner.items[2]);
+            if (last - first < largest->size) continue;
+            largest->size = last - first + 1;
             largest->middle = (int)((first + last) / 2);
         }
         for (size_t i = 0; i < kw_buffer_list(&ids).count; i++) {
@@ -150,10 +146,7 @@ static kw_text finish_visit(kw_emulation *e, visit v, const kw_text *shard, kw_t
             for (int slot = 0; slot < KW_SLOTS; slot++) covered[slot] |= !missed[slot];
             return v.previous;
         }
-        if (*v.has_run && h->can_lock && !h->journal.is_full) {
-            kw_journal_want(h, kw_hop_key(h, *shard));
-            h->is_suspended = true;
-        }
+        if (*v.has_run && h->can_lock && !h->journal.is_full) kw_journal_suspend(h, kw_hop_key(h, *shard));
         if (kw_call_start(h, &(kw_call){e->name, {shard, 1}, e->writes, {0}}, &reply))
             reply = kw_call_finish(h, act_and_list_slots(e, *shard, 0, &v));
     }

@@ -381,10 +381,7 @@ static size_t run_commands(kw_hop *h, kw_buffer *replies) {
 
 /* Accepts the replies of `count` commands, unless they must continue in another hop. Returns true if it did. */
 static bool end_commands(kw_hop *h, const kw_buffer *replies, size_t count) {
-    if (h->journal.deferred && !h->is_suspended) {
-        kw_journal_want(h, h->journal.deferred);
-        h->is_suspended = true;
-    }
+    if (h->journal.deferred && !h->is_suspended) kw_journal_suspend(h, h->journal.deferred);
     if (h->is_refused || (h->is_suspended && !h->failure.length)) return false;
     for (size_t i = 0; h->failure.length && i < count; i++) kw_buffer_bulk(&h->replies, h->failure);
     if (!h->failure.length) kw_buffer_text(&h->replies, kw_buffer_contents(replies));
@@ -524,8 +521,8 @@ static bool open_first(kw_hop *h) {
     h->can_lock = s->flags.can_lock && !h->obstacle;
     declare(h, s->keys);
     bool may_run = !h->obstacle || (!s->flags.distributed && strcmp(h->obstacle, "EVICTING") == 0);
-    return kw_step_check(s, may_run, h->obstacle) && kw_step_check(s, kw_step_is_local(s, s->home_slot), "MOVED") &&
-           kw_step_check_keys(s) && (!s->flags.distributed || kw_step_check_deadline(s, s->home_slot)) &&
+    return kw_step_check(s, may_run, h->obstacle) && kw_step_check_local(s, s->home_slot) && kw_step_check_keys(s) &&
+           (!s->flags.distributed || kw_step_check_deadline(s, s->home_slot)) &&
            (kw_text_is(h->kinds, "s") || kw_step_check_memory(s, s->home_slot)) && kw_step_check_uncommitted(s);
 }
 
@@ -573,7 +570,7 @@ static bool open_later(kw_hop *h, kw_text nonce, kw_text deadlocked_key) {
     h->entry_slot = s->flags.at_home ? s->home_slot : kw_text_slot(s->keys.items[0]);
     kw_text record = kw_slot_key(&s->arena, h->entry_slot, "txn:", s->id);
     if (!kw_step_check(s, !obstacle || strcmp(obstacle, "PAUSED") != 0, obstacle) ||
-        !kw_step_check(s, kw_step_is_local(s, h->entry_slot), "MOVED") || repeat_result(h, record))
+        !kw_step_check_local(s, h->entry_slot) || repeat_result(h, record))
         return false;
     h->entry = kw_hop_key(h, s->flags.at_home ? record : s->keys.items[0]);
     if (!kw_step_check(s, !s->server->is_blocked(h->entry->name, true), "PAUSED")) return false;

@@ -41,16 +41,14 @@ kw_text kw_large_await(kw_hop *h, kw_text source, kw_text copy, kw_text neighbor
         return TEXT("-ERR The script has read too much data to copy a large value to another slot\r\n");
     h->large.source = kw_arena_copy(&s->arena, source);
     h->large.copy = copy;
-    kw_journal_want(h, kw_hop_key(h, neighbor));
-    h->is_suspended = true;
+    kw_journal_suspend(h, kw_hop_key(h, neighbor));
     return KW_SUSPENDED;
 }
 
 /* ---- The steps. The request's only key is the original or the copy. */
 
 static bool check_lock(kw_step *s, kw_text *detail) {
-    if (!kw_step_check_request(s, s->keys.count == 1) ||
-        !kw_step_check(s, kw_step_is_local(s, kw_text_slot(s->keys.items[0])), "MOVED"))
+    if (!kw_step_check_request(s, s->keys.count == 1) || !kw_step_check_local(s, kw_text_slot(s->keys.items[0])))
         return false;
     kw_lock held = kw_lock_find(s, s->keys.items[0]);
     *detail = held.detail;

@@ -91,11 +91,8 @@ kw_text kw_call_finish(kw_hop *h, kw_text reply) {
     bool is_script = h->kinds.bytes[h->finished] == 's', has_many_locks = is_script && journal->lock_bytes > MAX_BYTES;
     size_t max_bytes = journal->largest_reply + (is_local ? MAX_LOCAL_BYTES : MAX_BYTES);
     bool is_over = has_many_locks || (is_script && journal->log.length + reply.length > max_bytes);
-    if (is_over && journal->deferred && !h->is_suspended) {
-        /* A deferred write needs another hop, which needs the journal. */
-        kw_journal_want(h, journal->deferred);
-        h->is_suspended = true;
-    }
+    /* A deferred write needs another hop, which needs the journal. */
+    if (is_over && journal->deferred && !h->is_suspended) kw_journal_suspend(h, journal->deferred);
     journal->is_full |= is_over && !journal->deferred;
     if (journal->is_full && is_local) h->can_lock = false;
     if (has_many_locks && journal->is_full && h->can_lock && !kw_hop_is_at_last_command(h))
@@ -110,6 +107,11 @@ kw_text kw_call_finish(kw_hop *h, kw_text reply) {
 void kw_journal_want(kw_hop *h, const kw_key *key) {
     if (h->wanted.length == 0) h->holds_wanted = h->journal.past.count && key->last_use;
     kw_buffer_push(&h->wanted, key->name);
+}
+
+void kw_journal_suspend(kw_hop *h, const kw_key *key) {
+    kw_journal_want(h, key);
+    h->is_suspended = true;
 }
 
 void kw_journal_fail(kw_hop *h, kw_text error) {

@@ -316,10 +316,6 @@ static void reply_with(kw_text text) {
 
 /* ---- The commands */
 
-static long long now_ms(void) {
-    return rm.Milliseconds();
-}
-
 static kw_step_server server = {
     .node = &node,
     .call = call,
@@ -340,13 +336,12 @@ static kw_step_server server = {
     .reserve = kw_reservation_set,
     .is_reserved = kw_reservation_blocks,
     .count_rejection = kw_rejection_count,
-    .now_ms = now_ms,
     .reply = reply_with,
     .reply_string = reply_string,
 };
 
 void kw_steps_on_new_term(void) {
-    node.primary_since_ms = now_ms();
+    node.primary_since_ms = rm.Milliseconds();
 }
 
 static void end_command(void) {
@@ -371,6 +366,7 @@ void kw_step_commands_init(const kw_step_features *features) {
     unsigned char random[SECRET_BYTES];
     rm.GetRandomBytes(random, sizeof random);
     for (size_t i = 0; i < sizeof random; i++) snprintf(secret + 2 * i, 3, "%02x", random[i]);
+    server.now_ms = rm.Milliseconds;
     server.is_blocked = features->is_blocked;
     server.is_hidden = features->is_hidden;
     server.count_hidden = features->count_hidden;

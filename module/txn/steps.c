@@ -122,7 +122,7 @@ bool kw_step_is_local(kw_step *s, int slot) {
     return *probed > 0;
 }
 
-static bool check_local(kw_step *s, int slot) {
+bool kw_step_check_local(kw_step *s, int slot) {
     return kw_step_check(s, kw_step_is_local(s, slot), "MOVED");
 }
 
@@ -225,7 +225,7 @@ static bool is_paused(kw_step *s, kw_text key) {
 bool kw_step_check_keys(kw_step *s) {
     for (size_t i = 0; i < s->keys.count; i++) {
         kw_text key = s->keys.items[i];
-        if (!check_local(s, kw_text_slot(key)) || !kw_step_check(s, !is_paused(s, key), "PAUSED")) return false;
+        if (!kw_step_check_local(s, kw_text_slot(key)) || !kw_step_check(s, !is_paused(s, key), "PAUSED")) return false;
         if (is_token(&key) ? !check_token(s, key) : !check_owner(s, key, kw_lock_find(s, key))) return false;
     }
     return true;
@@ -282,9 +282,9 @@ static void step_lock(kw_step *s) {
 static void step_release(kw_step *s) {
     if (!kw_step_check_request(s, true)) return;
     (void)kw_step_enter(s);
-    if (s->flags.home_first && !check_local(s, s->home_slot)) return;
+    if (s->flags.home_first && !kw_step_check_local(s, s->home_slot)) return;
     for (size_t i = 0; i < s->slot_count; i++)
-        if (check_local(s, s->slots[i])) kw_step_release_slot(s, s->slots[i]);
+        if (kw_step_check_local(s, s->slots[i])) kw_step_release_slot(s, s->slots[i]);
 }
 
 static void each_locked_slot(kw_step *s, void (*visit)(kw_step *s, int slot)) {
@@ -341,7 +341,8 @@ static void step_acquire(kw_step *s) {
     if (!kw_step_check_request(s, s->keys.count == 1)) return;
     kw_text key = s->keys.items[0];
     const char *obstacle = kw_step_enter(s);
-    if (!kw_step_check(s, !obstacle || strcmp(obstacle, "PAUSED") != 0, obstacle) || !check_local(s, kw_text_slot(key)))
+    if (!kw_step_check(s, !obstacle || strcmp(obstacle, "PAUSED") != 0, obstacle) ||
+        !kw_step_check_local(s, kw_text_slot(key)))
         return;
     if (s->flags.leaves_tombstone) leave_tombstone(s, kw_text_slot(key), TEXT("GONE"));
     kw_lock held = kw_lock_find(s, key);
@@ -373,7 +374,7 @@ static long long heartbeat(kw_step *s) {
  */
 static void step_renew(kw_step *s) {
     kw_text hop = kw_step_take(s), waits_for = kw_step_take(s);
-    if (!kw_step_check_request(s, true) || !check_local(s, s->home_slot) ||
+    if (!kw_step_check_request(s, true) || !kw_step_check_local(s, s->home_slot) ||
         !kw_step_check(s, record_field(s, TEXT("protocol")).bytes, "GONE"))
         return;
     kw_text count = kw_arena_integer(&s->arena, heartbeat(s) + 1);
@@ -384,7 +385,7 @@ static void step_renew(kw_step *s) {
 
 /* Returns the transaction that this one is waiting for, or an empty string. */
 static void step_inspect(kw_step *s) {
-    if (kw_step_check_request(s, true) && check_local(s, s->home_slot))
+    if (kw_step_check_request(s, true) && kw_step_check_local(s, s->home_slot))
         kw_buffer_bulk(&s->reply, record_field(s, TEXT("waits_for")));
 }
 
@@ -402,7 +403,7 @@ static void reply_with_program(kw_step *s) {
 
 /* Reports whether the transaction has committed. If it has not, it never will. */
 static void step_resolve(kw_step *s) {
-    if (!kw_step_check_request(s, true) || !check_local(s, s->home_slot)) return;
+    if (!kw_step_check_request(s, true) || !kw_step_check_local(s, s->home_slot)) return;
     if (!record_field(s, TEXT("protocol")).bytes) {
         kw_text tombstone = kw_slot_key(&s->arena, s->home_slot, "ended:", s->id);
         kw_text outcome = kw_reply_string(call(s, LIST(TEXT("GET"), tombstone)));
@@ -526,7 +527,7 @@ static void step_begin(kw_step *s) {
     if (!kw_step_check_request(s, true)) return;
     const char *obstacle = kw_step_enter(s);
     if (!kw_step_check(s, !obstacle || (!distributed && strcmp(obstacle, "RESERVED") != 0), obstacle) ||
-        !check_local(s, s->home_slot) || !kw_step_check_keys(s) ||
+        !kw_step_check_local(s, s->home_slot) || !kw_step_check_keys(s) ||
         (distributed && !kw_step_check_deadline(s, s->home_slot)) || !kw_step_check_memory(s, s->home_slot) ||
         !kw_step_check_uncommitted(s))
         return;
@@ -550,7 +551,7 @@ static void step_apply(kw_step *s) {
     int lowest = KW_SLOTS; /* of the others, so that all coordinators count the attempts in the same slot */
     if (!kw_step_check_request(s, true)) return;
     for (size_t i = 0; i < s->keys.count; i++)
-        if (!check_local(s, kw_text_slot(s->keys.items[i]))) return;
+        if (!kw_step_check_local(s, kw_text_slot(s->keys.items[i]))) return;
     kw_list *locks = kw_arena_alloc(&s->arena, s->keys.count * sizeof *locks);
     for (size_t i = 0; i < s->keys.count; i++) {
         int slot = kw_text_slot(s->keys.items[i]);

@@ -128,6 +128,7 @@ bool kw_step_check(kw_step *s, bool condition, const char *status);
 bool kw_step_check_request(kw_step *s, bool is_valid); /* also checks that all arguments were read */
 bool kw_step_check_keys(kw_step *s);                   /* they are local, and no other transaction has locked them */
 bool kw_step_check_deadline(kw_step *s, int slot);     /* no recovery can have ended the transaction there */
+bool kw_step_check_local(kw_step *s, int slot);
 bool kw_step_check_memory(kw_step *s, int slot);
 
 /* Reserves the request's slots, or drops its reservations. Returns why it cannot take locks, or NULL. */
@@ -328,6 +329,7 @@ bool kw_scatter_end(kw_hop *h);
 const kw_entry *kw_journal_at(const kw_journal *journal, size_t position);
 void kw_journal_add(kw_journal *journal, kw_text id, uint32_t tag, kw_text reply);
 void kw_journal_want(kw_hop *h, const kw_key *key);
+void kw_journal_suspend(kw_hop *h, const kw_key *key); /* also stops the current command */
 /* Ends the current command with this error. */
 void kw_journal_fail(kw_hop *h, kw_text error);
 
