@@ -121,12 +121,7 @@ static void advance(struct parser *p) {
     if (kw_lua_is_ambiguous(token) || p->scan.is_unterminated || p->steps > STEPS_MAX) fail(p);
 }
 
-static bool is_one_of(const struct kw_lua_token *token, const char *const *words) {
-    while (*words && !kw_lua_is(token, *words)) words++;
-    return *words != NULL;
-}
-
-#define IS_AT(p, ...) is_one_of(&(p)->token, (const char *const[]){__VA_ARGS__, NULL})
+#define IS_AT(p, ...) kw_lua_is_one_of(&(p)->token, (const char *const[]){__VA_ARGS__, NULL})
 
 static bool take(struct parser *p, const char *word) {
     if (!kw_lua_is(&p->token, word)) return false;
@@ -145,20 +140,18 @@ static struct kw_arg take_name(struct parser *p) {
     return name;
 }
 
-/* Returns true if the current token is a name with a single "=" after it. */
-static bool is_at_field_name(struct parser *p) {
+/* Returns true if the current token is of this kind, and the symbol follows it. */
+static bool is_before(const struct parser *p, enum kw_lua_kind kind, const char *symbol) {
     struct kw_lua_scan ahead = p->scan;
-    struct kw_lua_token next = kw_lua_next(&ahead);
-    return p->token.kind == KW_LUA_NAME && kw_lua_is(&next, "=") && (ahead.at == ahead.end || *ahead.at != '=');
+    struct kw_lua_token next = kw_lua_next_whole(&ahead);
+    return p->token.kind == kind && kw_lua_is(&next, symbol);
 }
 
 /* Returns the positions in KEYS that the index at the current token cannot be. Only a lone integer excludes any. */
 static uint64_t exclude_positions(const struct parser *p) {
-    struct kw_lua_scan ahead = p->scan;
-    struct kw_lua_token next = kw_lua_next(&ahead);
     long long index;
-    bool is_integer = p->token.kind == KW_LUA_NUMBER && kw_lua_is(&next, "]") &&
-                      kw_arg_int(&(struct kw_arg){p->token.data, p->token.len}, &index);
+    bool is_integer =
+        is_before(p, KW_LUA_NUMBER, "]") && kw_arg_int(&(struct kw_arg){p->token.data, p->token.len}, &index);
     return is_integer && index >= 1 && index <= KW_SCRIPT_POSITIONS_MAX ? ~(UINT64_C(1) << (index - 1)) : 0;
 }
 
@@ -249,7 +242,7 @@ static struct value read_field(struct parser *p, struct value table, struct valu
     struct value field = find_built_in(table.kind, key.text);
     if (table.kind != REDIS || kw_arg_equals(key.text, "call")) return field;
     struct kw_lua_token name = {KW_LUA_NAME, key.text.data, key.text.len};
-    bool is_known = field.kind != UNKNOWN || is_one_of(&name, kw_script_harmless_fields);
+    bool is_known = field.kind != UNKNOWN || kw_lua_is_one_of(&name, kw_script_harmless_fields);
     p->flags |= KW_SCRIPT_API | (field.kind == CALL ? KW_SCRIPT_CATCHES : 0) | (is_known ? 0 : KW_SCRIPT_UNKNOWN_API);
     return field;
 }
@@ -448,7 +441,7 @@ static struct value parse_table(struct parser *p, struct value *callback) {
             escape(p, parse_expression(p, false));
             expect(p, "]");
             expect(p, "=");
-        } else if (is_at_field_name(p)) {
+        } else if (is_before(p, KW_LUA_NAME, "=")) {
             is_callback = kw_arg_equals(take_name(p), "callback") && callback;
             advance(p);
         }

@@ -89,6 +89,11 @@ bool kw_lua_is(const struct kw_lua_token *token, const char *word) {
            memcmp(token->data, word, token->len) == 0;
 }
 
+bool kw_lua_is_one_of(const struct kw_lua_token *token, const char *const *words) {
+    while (*words && !kw_lua_is(token, *words)) words++;
+    return *words != NULL;
+}
+
 static const char *skip_number(const char *at, const char *end) {
     while (at < end && (isdigit((unsigned char)*at) || *at == '.')) at++;
     if (end - at > 1 && (*at == 'e' || *at == 'E') && (at[1] == '+' || at[1] == '-')) at += 2;

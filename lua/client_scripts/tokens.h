@@ -28,6 +28,7 @@ struct kw_lua_token kw_lua_next_whole(struct kw_lua_scan *scan);
 
 /* Returns true if the token is this name or symbol. */
 bool kw_lua_is(const struct kw_lua_token *token, const char *word);
+bool kw_lua_is_one_of(const struct kw_lua_token *token, const char *const *words); /* NULL ends them */
 
 /*
  * Returns true for a token after which Lua may read the text differently than this tokenizer. That is a NUL byte
