@@ -65,7 +65,8 @@ struct kw_scripts *kw_scripts_new(void) {
     return scripts;
 }
 
-static void clear(struct kw_scripts *scripts) {
+void kw_scripts_clear(struct kw_scripts *scripts) {
+    uv_mutex_lock(&scripts->lock);
     for (struct script *script = TAILQ_FIRST(&scripts->lru), *next; script; script = next) {
         next = TAILQ_NEXT(script, link);
         kw_free(script);
@@ -75,18 +76,13 @@ static void clear(struct kw_scripts *scripts) {
     memset(scripts->recent, 0, sizeof(scripts->recent));
     scripts->bytes = 0;
     atomic_fetch_add_explicit(&scripts->changes, 1, memory_order_relaxed);
-}
-
-void kw_scripts_clear(struct kw_scripts *scripts) {
-    uv_mutex_lock(&scripts->lock);
-    clear(scripts);
     atomic_fetch_add_explicit(&scripts->generation, 1, memory_order_relaxed);
     uv_mutex_unlock(&scripts->lock);
 }
 
 void kw_scripts_free(struct kw_scripts *scripts) {
     if (!scripts) return;
-    clear(scripts);
+    kw_scripts_clear(scripts);
     uv_mutex_destroy(&scripts->lock);
     kw_free(scripts);
 }

@@ -18,14 +18,6 @@ static inline void kw_sha1_to_lower(const char *sha1, char *out) {
     for (size_t i = 0; i < KW_SHA1_HEX; i++) out[i] = (char)tolower((unsigned char)sha1[i]);
 }
 
-/* Returns a hash of the first 16 digits of a SHA-1, ignoring case. */
-static inline uint64_t kw_sha1_hash(const char *sha1) {
-    const uint64_t lower = 0x2020202020202020U; /* has no effect on digits */
-    uint64_t words[2];
-    memcpy(words, sha1, sizeof(words));
-    return ((words[0] | lower) * 0x9e3779b97f4a7c15U) ^ (words[1] | lower);
-}
-
 struct kw_scripts *kw_scripts_new(void);
 void kw_scripts_free(struct kw_scripts *scripts);
 

@@ -1,8 +1,9 @@
 /* An open-addressing hash set of digests. It is cleared when full, which costs one extra SCRIPT LOAD per script. */
 #include "lua/registry/sent_scripts.h"
 
+#include <string.h>
+
 #include "base/alloc.h"
-#include "lua/registry/scripts.h"
 
 enum { SET_INITIAL = 16, SET_MAX = 8192 };
 
@@ -13,7 +14,10 @@ void kw_script_set_deinit(struct kw_script_set *set) {
 
 /* Derives a nonzero key from the first 16 digits of the digest, ignoring case. */
 static uint64_t key_of(const char *sha1) {
-    uint64_t key = kw_sha1_hash(sha1);
+    const uint64_t lower = 0x2020202020202020U; /* has no effect on digits */
+    uint64_t words[2];
+    memcpy(words, sha1, sizeof(words));
+    uint64_t key = ((words[0] | lower) * 0x9e3779b97f4a7c15U) ^ (words[1] | lower);
     return (key ^ key >> 32) | 1;
 }
 
@@ -30,15 +34,13 @@ struct kw_script_entry *kw_script_set_find(const struct kw_script_set *set, cons
 }
 
 struct kw_script_entry *kw_script_set_add(struct kw_script_set *set, const char *sha1) {
+    if (set->count * 2 >= SET_MAX) set->count = set->cap = 0;
     if (set->count * 2 >= set->cap) {
         uint32_t cap = set->cap ? set->cap * 2 : SET_INITIAL;
-        bool keep = cap <= SET_MAX;
-        if (!keep) cap = SET_INITIAL;
         struct kw_script_entry *entries = kw_calloc(cap, sizeof(*entries));
-        for (uint32_t i = 0; keep && i < set->cap; i++) {
+        for (uint32_t i = 0; i < set->cap; i++) {
             if (set->entries[i].key) *probe(entries, cap, set->entries[i].key) = set->entries[i];
         }
-        if (!keep) set->count = 0;
         kw_free(set->entries);
         set->entries = entries;
         set->cap = cap;
