@@ -1,0 +1,44 @@
+/* Matches the entries of the nodes' slow logs with the requests that the workers have noted. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+#include "base/alloc.h"
+#include "proxy/core/executions.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
+
+/* Both have the hash 0. */
+static void test_empty_script_does_not_match_unknown_command(void **state KW_UNUSED) {
+    static const char unknown[] = "*1\r\n$6\r\nNOSUCH\r\n";
+    static const struct kw_arg logged[] = {{"EVAL", 4}, {"", 0}, {"0", 1}};
+    struct kw_server server = {.executions = kw_executions_new(1)};
+    struct kw_worker *worker = kw_calloc(1, sizeof(*worker));
+    struct kw_pool *pool = kw_pool_new();
+    struct kw_request req = {0};
+    struct kw_str ranking = {0};
+    worker->server = &server;
+    worker->clock = (struct kw_worker_clock){.now_us = kw_clock_us(), .now_valid = true};
+    assert_non_null(kw_outq_copy_try(&req.frame.rest, pool, unknown, strlen(unknown), strlen(unknown)));
+
+    (void)kw_executions_note(worker, &req);
+    kw_executions_add(server.executions, "node:1", kw_clock_wall_us() / 1000000, KW_EXECUTION_MIN_US, logged,
+                      KW_ARRAY_LEN(logged));
+    kw_executions_print(server.executions, 1, 2, &ranking);
+    assert_non_null(strstr(ranking.data, "command\r\n$4\r\neval\r\n"));
+
+    kw_str_deinit(&ranking);
+    kw_outq_clear(&req.frame.rest, pool);
+    kw_pool_free(pool);
+    kw_free(worker);
+    kw_executions_free(server.executions);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_empty_script_does_not_match_unknown_command)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
