@@ -268,6 +268,19 @@ class Permissions(UsersTest):
         c.ok("KEYWAY", "CLIENTS")
         self.assertError(c("KEYWAY", "SLOWLOG", "RESET"), NO_COMMAND)
 
+    def test_statistics_do_not_reveal_other_users(self):
+        self.user("+@all ~*", "billing").ok("EVAL", harness.LUA_BUSY + "busy(0.05)", 1, "invoice:1")
+        wait_until(lambda: "billing" in repr(self.admin("KEYWAY", "CULPRITS", -1)))
+        subcommands = {line.split()[0] for line in self.admin("KEYWAY", "HELP")[1::2]}
+        self.assertLessEqual({b"CULPRITS", b"LINEAR", b"MEMORYSCAN", b"METRICS"}, subcommands)
+        for rules in ("+@read +@write +info", "+@all -@keyway", "+@all -@admin", "+@all -@dangerous"):
+            c = self.user(rules + " ~ann:*")
+            for subcommand in subcommands:
+                self.assertError(c("KEYWAY", subcommand), NO_COMMAND)
+        c = self.user("+info +keyway|metrics")
+        self.assertNotRegex(c.ok("KEYWAY", "METRICS") + c.ok("INFO", "everything"), b"billing|invoice")
+        self.assertError(c("KEYWAY", "CULPRITS"), NO_COMMAND)
+
     def test_clients_by_user(self):
         c = self.user("+@all")
         self.assertIn(b" user=ann ", c("CLIENT", "INFO"))
