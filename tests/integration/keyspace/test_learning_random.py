@@ -21,6 +21,7 @@ from learning_harness import LEARN_S, LearningTest
 COMMANDS = 150  # for each client, after each change
 QUEUES = [b"mail%d" % client for client in range(random_commands.CLIENTS)] + [b"timers"]
 LEARNED = re.compile(rb"keyway:q\{....\}(.*)", re.DOTALL)
+MOVABLE = re.compile(rb"bull:mail\d:\w+(:\w+)?")
 
 # Each client has its own queue, whose name replaces the Q. Only the first group of names ever moves.
 IN_QUEUE = b"bull:Q:wait bull:Q:active bull:Q:meta bull:Q:id bull:Q:7 bull:Q:8 bull:Q:7:lock bull:Q:7:logs".split()
@@ -178,12 +179,16 @@ class Random(random_transactions.Comparison, LearningTest):
             self.assertFalse(len(differences), "seed %d:\n%s" % (harness.SEED, "\n".join(differences[:10])))
 
     def compare_invalidations(self, may_flush):
-        """A move invalidates its keys, and None stands for all keys."""
-        for pair, invalidated in zip(self.trackers, self.invalidated):
+        """
+        A move invalidates its keys, and None stands for all keys. It also invalidates a missing key of the queue if
+        that is being watched, and cross-slot reads watch their keys.
+        """
+        for pair, prefixes, invalidated in zip(self.trackers, PREFIXES, self.invalidated):
             got, want = (take_invalidations(*connections) for connections in pair)
             invalidated |= want
             if may_flush and None in got:
-                self.assertEqual(got - invalidated - {None}, set(), "seed %d" % harness.SEED)
+                may_be_watched = {key for key in got - {None} if key.startswith(prefixes) and MOVABLE.fullmatch(key)}
+                self.assertEqual(got - invalidated - may_be_watched - {None}, set(), "seed %d" % harness.SEED)
             else:
                 self.assertEqual(got, want)
 
