@@ -21,7 +21,7 @@
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
-#include "proxy/families/command.h"
+#include "proxy/families/family.h"
 #include "proxy/families/switch.h"
 #include "proxy/locks/lock.h"
 #include "proxy/meta/migration_latency.h"

@@ -4,7 +4,6 @@
  * failover. A mixed CONFIG SET is validated locally and then sent to the nodes. Keyway's settings change only after
  * every node has accepted its part and the metadata service has stored it.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -29,10 +28,6 @@ enum { RESET_WAIT_US = 1000 * 1000 };
 
 /* The proxy decides this value per client and ignores the node's. */
 static const char cluster_enabled[] = "cluster-enabled";
-
-static bool is_fixed(const struct kw_arg *name) {
-    return kw_arg_is(name, cluster_enabled);
-}
 
 /* A setting of both the proxy and the nodes, and its old name. */
 static const char busy_threshold[] = "busy-reply-threshold", busy_threshold_alias[] = "lua-time-limit";
@@ -61,9 +56,7 @@ static void add_pair(void *ctx, const char *name, const char *value) {
     kw_str_resp_text(&pairs->text, name);
     /* A table setting has one entry per line, but Redis shows them on a single line. */
     char *flat = kw_strdup(value);
-    for (char *c = flat; *c; c++) {
-        if (*c == '\n') *c = ' ';
-    }
+    for (char *c = strchr(flat, '\n'); c; c = strchr(c, '\n')) *c = ' ';
     kw_str_resp_text(&pairs->text, flat);
     kw_free(flat);
     pairs->count++;
@@ -98,7 +91,7 @@ static void run_get(struct kw_server *server, const struct kw_arg *argv, size_t 
     }
     if (matches_any(argv, patterns, cluster_enabled)) add_pair(&pairs, cluster_enabled, in_cluster);
     for (size_t i = patterns + 1; i + 1 < argc; i += 2) {
-        if (is_proxy_setting(&argv[i]) || is_fixed(&argv[i])) continue;
+        if (is_proxy_setting(&argv[i]) || kw_arg_is(&argv[i], cluster_enabled)) continue;
         kw_str_resp_bulk(&pairs.text, argv[i].data, argv[i].len);
         if (kw_arg_is(&argv[i], busy_threshold_alias)) {
             struct kw_arg name = kw_arg_of(busy_threshold);
@@ -134,7 +127,7 @@ void kw_cmd_config_get(struct kw_command_call *call) {
     kw_args_add_text(args, call->session->by_cluster_port ? "yes" : "no");
     bool query_node = false;
     for (size_t i = 0; i < call->argc - 2; i++) {
-        query_node = query_node || (!is_proxy_setting(&patterns[i]) && !is_fixed(&patterns[i]));
+        query_node = query_node || (!is_proxy_setting(&patterns[i]) && !kw_arg_is(&patterns[i], cluster_enabled));
         /* An empty pattern matches nothing and would be mistaken for the separator. */
         if (patterns[i].len) kw_args_add(args, &patterns[i], 1);
     }
@@ -160,7 +153,7 @@ void kw_cmd_config_get(struct kw_command_call *call) {
 static void run_set(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp KW_UNUSED,
                     struct kw_str *out) {
     struct kw_config_error err;
-    if (kw_config_set_many(server->cfg, argv, argc, &err)) {
+    if (argc > 0 && kw_config_set_many(server->cfg, argv, argc, &err)) {
         kw_str_resp_error(out, "ERR %s", err.text);
     } else {
         kw_str_resp_simple(out, "OK");
@@ -205,22 +198,17 @@ static struct set_context *set_context_new(const struct kw_server *server, const
 static void on_stored(struct kw_job *job) {
     const struct kw_args *proxy_args = &((const struct set_context *)job->req->group->context)->proxy_args;
     const char *reply = job->out.data;
-    struct kw_str out = {0};
-    if (reply[0] == '-') {
-        kw_str_resp_error(
-            &out,
-            "ERR CONFIG SET changed the Redis nodes, but the metadata service did not confirm that it "
-            "stored the change (%.*s). A node that restarts may get the old value. Run the command again.%s",
-            (int)strcspn(reply + 1, "\r"), reply + 1,
-            proxy_args->argc ? " Keyway's own settings were not changed." : "");
-    } else if (proxy_args->argc == 0) {
-        kw_str_resp_simple(&out, "OK");
-    }
-    if (out.len) {
-        kw_request_finish_async(job->home, job->req, &out);
-    } else {
+    if (reply[0] != '-') {
         kw_job_start(job->home, job->req, proxy_args->argv, proxy_args->argc, run_set);
+        return;
     }
+    struct kw_str out = {0};
+    kw_str_resp_error(&out,
+                      "ERR CONFIG SET changed the Redis nodes, but the metadata service did not confirm that it "
+                      "stored the change (%.*s). A node that restarts may get the old value. Run the command again.%s",
+                      (int)strcspn(reply + 1, "\r"), reply + 1,
+                      proxy_args->argc ? " Keyway's own settings were not changed." : "");
+    kw_request_finish_async(job->home, job->req, &out);
     kw_str_deinit(&out);
 }
 
@@ -238,7 +226,7 @@ static bool on_set_replies(struct kw_worker *worker, struct kw_request *parent) 
         }
     }
     if (!failed && context->store.argc) {
-        kw_keyway_write(worker, parent, context->store.argv, context->store.argc, on_stored);
+        kw_keyway_send(worker, parent, context->store.argv, context->store.argc, KW_KEYWAY_WRITE, on_stored);
         return false;
     }
     if (!failed && proxy_args->argc) {
@@ -390,10 +378,6 @@ void kw_cmd_config_rewrite(struct kw_command_call *call) {
 
 /* ---- RESETSTAT: resets the counters on every node, then on every worker. */
 
-struct reset {
-    char error[768]; /* the first node failure, or empty */
-};
-
 static void reset_visit(struct kw_worker *worker, void *context KW_UNUSED) {
     kw_stats_deinit(&worker->stats);
     kw_executions_reset(worker->server->executions);
@@ -402,29 +386,23 @@ static void reset_visit(struct kw_worker *worker, void *context KW_UNUSED) {
     TAILQ_FOREACH(script, &worker->scripts.cache->all, link) script->stats = (struct kw_script_stats){0};
 }
 
-static void reset_finish(struct kw_worker *worker KW_UNUSED, void *context, int resp KW_UNUSED, struct kw_str *out) {
-    const struct reset *reset = context;
-    if (reset->error[0]) {
-        kw_str_resp_error(out, "%s", reset->error);
-    } else {
-        kw_str_resp_simple(out, "OK");
-    }
+static void reset_finish(struct kw_worker *worker KW_UNUSED, void *error, int resp KW_UNUSED, struct kw_str *out) {
+    kw_str_append_text(out, error ? error : "+OK\r\n");
 }
 
 /* Also accepts a request without a group, for when there are no nodes to query. */
 static bool on_reset_replies(struct kw_worker *worker, struct kw_request *parent) {
     const struct kw_group *group = parent->group;
-    struct reset *reset = kw_calloc(1, sizeof(*reset));
-    for (uint32_t i = 0; group && i < group->part_count && !reset->error[0]; i++) {
+    struct kw_str error = {0};
+    for (uint32_t i = 0; group && i < group->part_count && !error.len; i++) {
         const struct kw_request *part = group->parts[i];
         char text[400];
         if (part->reply_type != '-') continue;
         error_text(part, text, sizeof(text));
-        snprintf(reset->error, sizeof(reset->error),
-                 "ERR CONFIG RESETSTAT failed on node %s (%s). Keyway's own counters were reset.",
-                 kw_group_part_name(worker, part), text);
+        kw_str_resp_error(&error, "ERR CONFIG RESETSTAT failed on node %s (%s). Keyway's own counters were reset.",
+                          kw_group_part_name(worker, part), text);
     }
-    kw_visit_start(worker, parent, &(struct kw_visit){reset_visit, reset_finish, kw_free, reset});
+    kw_visit_start(worker, parent, &(struct kw_visit){reset_visit, reset_finish, kw_free, error.data});
     return false;
 }
 

@@ -9,7 +9,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/drain.h"
-#include "proxy/families/command.h"
+#include "proxy/families/family.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/meta/call.h"
 #include "proxy/request/async.h"
@@ -118,7 +118,8 @@ static void upgrade(struct kw_command_call *call) {
     run_on_main_thread(call, call->session->worker->server->upgrade);
 }
 
-static void append_upper(struct kw_str *out, const char *name) {
+static void append_upper(struct kw_str *out, const char *before, const char *name) {
+    kw_str_append_text(out, before);
     for (; *name; name++) kw_str_printf(out, "%c", *name >= 'a' && *name <= 'z' ? *name - 'a' + 'A' : *name);
 }
 
@@ -128,21 +129,14 @@ static void print_help(struct kw_command_call *call) {
         "LINEAR <subcommand> [<arg> ...]",
         "    Run a read-only metadata subcommand, such as STATUS or NODES, as a linearizable read.",
     };
-    struct kw_str line = {0};
     kw_str_resp_array(call->out, KW_ARRAY_LEN(first) + KW_ARRAY_LEN(subcommands) * 2);
     for (size_t i = 0; i < KW_ARRAY_LEN(first); i++) kw_str_resp_simple(call->out, first[i]);
     for (size_t i = 0; i < KW_ARRAY_LEN(subcommands); i++) {
-        kw_str_clear(&line);
-        append_upper(&line, subcommands[i].name);
-        if (subcommands[i].subname) kw_str_append(&line, " ", 1);
-        if (subcommands[i].subname) append_upper(&line, subcommands[i].subname);
-        if (subcommands[i].args[0]) kw_str_printf(&line, " %s", subcommands[i].args);
-        kw_str_resp_simple(call->out, line.data);
-        kw_str_clear(&line);
-        kw_str_printf(&line, "    %s", subcommands[i].help);
-        kw_str_resp_simple(call->out, line.data);
+        append_upper(call->out, "+", subcommands[i].name);
+        if (subcommands[i].subname) append_upper(call->out, " ", subcommands[i].subname);
+        if (subcommands[i].args[0]) kw_str_printf(call->out, " %s", subcommands[i].args);
+        kw_str_printf(call->out, "\r\n+    %s\r\n", subcommands[i].help);
     }
-    kw_str_deinit(&line);
 }
 
 /* Returns the matching subcommand, or NULL. It also matches if the second name is missing; the handler reports that. */
@@ -202,6 +196,9 @@ void kw_cmd_keyway(struct kw_command_call *call) {
                           shown_len(&argv[0]), argv[0].data);
     } else {
         bool is_set = call->argc == 5 && kw_arg_is(&argv[0], "config") && kw_arg_is(&argv[1], "set");
-        if (!is_set || check_setting(call)) kw_keyway_forward(call, subcommand->mutates, is_set);
+        if (is_set && !check_setting(call)) return;
+        unsigned flags = (subcommand->mutates ? KW_KEYWAY_WRITE : 0U) | (is_set ? KW_KEYWAY_CHECKED : 0U);
+        struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
+        kw_keyway_send(call->session->worker, req, call->argv, call->argc, flags, NULL);
     }
 }

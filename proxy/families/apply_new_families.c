@@ -143,7 +143,7 @@ struct node_query {
 
 static void apply_reply(struct kw_worker *worker KW_UNUSED, void *ctx) {
     struct node_query *query = ctx;
-    struct kw_resp_reader reader = kw_resp_reader_over(query->reply ? query->reply : "", query->len);
+    struct kw_resp_reader reader = kw_resp_reader_over(query->reply, query->len);
     (void)kw_resp_take_array(&reader);
     struct kw_stored_families stored = {.version = (uint64_t)kw_resp_take_integer(&reader), .is_on_nodes = true};
     stored.lines = kw_resp_take_string(&reader);
@@ -155,11 +155,10 @@ static void apply_reply(struct kw_worker *worker KW_UNUSED, void *ctx) {
 static void on_node_reply(struct kw_internal_call *call, char *text, size_t len) {
     struct node_query *query = KW_CONTAINER_OF(call, struct node_query, call);
     query->reply = text;
-    query->len = text ? len : 0;
-    if (text && text[0] == '*')
-        kw_mailbox_call(&query->server->mailbox, apply_reply, query);
-    else
-        apply_reply(NULL, query);
+    query->len = len;
+    if (text && text[0] == '*' && kw_mailbox_call(&query->server->mailbox, apply_reply, query)) return;
+    kw_free(text);
+    kw_free(query);
 }
 
 /* A rejection can mean that the families are outdated. A proxy that only has subscribers would never get one. */

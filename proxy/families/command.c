@@ -1,5 +1,5 @@
 /* KEYWAY FAMILY: LIST, and the subcommands that the metadata leader carries out (meta/families/commands.c). */
-#include "proxy/families/command.h"
+#include "proxy/families/family.h"
 
 #include "base/alloc.h"
 #include "base/config/config.h"

@@ -51,11 +51,10 @@ static enum action classify_keys(const struct kw_families *families, const struc
     enum action action = PASS;
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
-    if (kw_command_keys(cmd, argv, argc, &keys) > 0) {
-        for (unsigned i = 0; i < keys.count && action != REJECT; i++) {
-            enum action key_action = classify_name(families, &argv[keys.pos[i]], found, error);
-            if (key_action != PASS) action = key_action;
-        }
+    int count = kw_command_keys(cmd, argv, argc, &keys);
+    for (int i = 0; i < count && action != REJECT; i++) {
+        enum action key_action = classify_name(families, &argv[keys.pos[i]], found, error);
+        if (key_action != PASS) action = key_action;
     }
     kw_key_positions_deinit(&keys);
     return action;
@@ -98,7 +97,7 @@ static void check_members(struct kw_family_counters *use, const struct kw_mappin
     static const char *const options[] = {"nx", "xx", "gt", "lt", "ch", "incr"};
     size_t at = 2;
     if (strcmp(mapping->cmd->name, "zadd") != 0 && strcmp(mapping->cmd->name, "zincrby") != 0) return;
-    for (size_t i = 0; i < sizeof(options) / sizeof(options[0]) && at < mapping->argc; i++) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(options) && at < mapping->argc; i++) {
         if (!kw_arg_is(&mapping->argv[at], options[i])) continue;
         at++;
         i = (size_t)-1; /* options can appear in any order */

@@ -11,7 +11,7 @@
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/leader_client.h"
-#include "proxy/families/command.h"
+#include "proxy/families/family.h"
 #include "proxy/meta/call.h"
 
 enum {

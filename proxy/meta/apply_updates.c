@@ -1,6 +1,6 @@
 /*
- * Handles the metadata service's pushes: slot maps, fences, migrations, settings, users and key families. The
- * connection status and the shard registry are copied under a lock, because workers read them for INFO.
+ * Handles the metadata service's pushes: slot maps, fences, migrations, script flushes, settings, users and key
+ * families. The connection status and the shard registry are copied under a lock, because workers read them for INFO.
  *
  * The settings are first read from any node, so that a proxy can start without a leader.
  * Later reads are linearizable, so that a lagging node cannot undo a change, but a restore can.
@@ -25,34 +25,44 @@
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
+#include "lua/registry/scripts.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/meta/cluster_settings.h"
-#include "proxy/meta/script_flush.h"
 #include "proxy/request/durable.h"
 
 enum {
     LEADERLESS_MS = 2000, /* an election takes less time */
-    CONFIRMED_MS = 1,     /* replicas usually acknowledge sooner */
+    ACK_POLL_MS = 1,      /* writes usually finish sooner */
     PUBLISHED_MS = 100,   /* upper bound for a new topology to reach the workers */
 };
 
 static const char service[] = "metadata service", settings[] = "cluster-wide settings";
 
+/* Acknowledges a push once it has taken effect on every worker. Without that, the leader continues after a timeout. */
+struct ack {
+    struct kw_meta_sync *sync;
+    const char *subcommand; /* of KEYWAY PROXY */
+    bool (*is_in_effect)(const struct kw_worker *worker);
+    kw_meta_client_reply_fn *on_reply; /* may be NULL */
+    uint64_t version;
+    bool is_valid;     /* `version` may be acknowledged */
+    unsigned barriers; /* in flight; only the last one covers `version` */
+    uv_timer_t timer;
+};
+
 struct kw_meta_sync {
-    struct kw_meta_watch *watch;     /* owned */
-    struct kw_meta_client *client;   /* borrowed from it */
-    struct kw_discovery *discovery;  /* borrowed */
-    struct kw_server *server;        /* borrowed */
-    uint64_t fence;                  /* version of the failover whose old primary is fenced, or 0 */
-    bool published;                  /* the published topology includes the fence */
-    unsigned barriers;               /* in flight; the fence is in effect after the last one */
-    uv_timer_t fence_timer;          /* polls until writes to the fenced node have drained */
-    uv_timer_t migration_timer;      /* keeps a finished migration visible until workers have the new map */
-    struct kw_map *map;              /* owned reference; NULL until the first map */
-    bool down;                       /* the loss of the service has been logged */
-    struct kw_overrides *overrides;  /* owned */
-    struct kw_flush *flush;          /* owned */
+    struct kw_meta_watch *watch;    /* owned */
+    struct kw_meta_client *client;  /* borrowed from it */
+    struct kw_discovery *discovery; /* borrowed */
+    struct kw_server *server;       /* borrowed */
+    struct ack fence;               /* for the failover whose old primary is fenced; version 0: none */
+    struct ack flush;               /* for the last SCRIPT FLUSH of any proxy */
+    uv_timer_t migration_timer;     /* keeps a finished migration visible until workers have the new map */
+    struct kw_map *map;             /* owned reference; NULL until the first map */
+    bool down;                      /* the loss of the service has been logged */
+    struct kw_overrides overrides;
     bool reading_settings;           /* a read of the cluster-wide settings is in flight */
     bool settings_stale;             /* they must be read again */
     bool applying_settings;          /* kw_overrides_apply() is running */
@@ -66,6 +76,7 @@ struct kw_meta_sync {
     struct kw_meta_client_status status; /* guarded by `lock` */
     struct kw_str shard_registry;        /* owned; guarded by `lock`; kept while the service is unreachable */
     bool shard_registry_stale;           /* it must be read again */
+    unsigned open_timers;
     void (*closed)(void *ctx);
     void *closed_ctx;
 };
@@ -101,7 +112,7 @@ bool kw_meta_sync_is_applying(const struct kw_meta_sync *sync) {
 }
 
 bool kw_meta_sync_overrides(const struct kw_meta_sync *sync, const char *name) {
-    return kw_overrides_include(sync->overrides, name);
+    return kw_overrides_include(&sync->overrides, name);
 }
 
 static void log_empty_service(const char *node) {
@@ -167,37 +178,39 @@ static void on_map(void *ctx, struct kw_map *map) {
     if (map->version > 0) read_shard_registry(sync);
 }
 
-/* ---- fences ---- */
+/* ---- fences and script flushes ---- */
 
-static void on_fence_timer(uv_timer_t *timer);
+static void poll_workers(uv_timer_t *timer);
+
+static void on_workers_polled(void *ctx, bool is_in_effect) {
+    struct ack *ack = ctx;
+    struct kw_meta_sync *sync = ack->sync;
+    KW_ASSERT(ack->barriers > 0);
+    if (--ack->barriers > 0 || !ack->is_valid || sync->closed) return;
+    if (!is_in_effect) {
+        uv_timer_start(&ack->timer, poll_workers, ACK_POLL_MS, 0);
+        return;
+    }
+    kw_meta_client_command(sync->client, ack->on_reply, NULL, "KEYWAY PROXY %s %s %llu", ack->subcommand,
+                           sync->server->info.run_id, (unsigned long long)ack->version);
+}
+
+static void poll_workers(uv_timer_t *timer) {
+    struct ack *ack = KW_CONTAINER_OF(timer, struct ack, timer);
+    if (ack->sync->closed) return;
+    ack->barriers++;
+    kw_server_barrier(ack->sync->server, ack->is_in_effect, on_workers_polled, ack);
+}
 
 static void on_fence_acked(void *ctx KW_UNUSED, int err, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
-    /* Without the acknowledgment, the leader continues after a moment. */
     if (err) kw_log(KW_LOG_VERBOSE, "Cannot acknowledge a fence to the metadata leader: %s.", kw_error_text(err));
 }
 
-/* Acknowledges the fence once all workers have applied it and drained their writes. */
-static void on_fence_applied(void *ctx, bool drained) {
-    struct kw_meta_sync *sync = ctx;
-    if (--sync->barriers > 0 || !sync->published || sync->closed || !sync->fence) return;
-    if (!drained) {
-        uv_timer_start(&sync->fence_timer, on_fence_timer, CONFIRMED_MS, 0);
-        return;
-    }
-    kw_meta_client_command(sync->client, on_fence_acked, NULL, "KEYWAY PROXY FENCED %s %llu", sync->server->info.run_id,
-                           (unsigned long long)sync->fence);
-}
-
+/* The published topology now includes the fence. The workers still have to apply it, and to drain their writes. */
 static void on_fence_published(void *ctx) {
-    struct kw_meta_sync *sync = ctx;
-    if (sync->closed) return;
-    sync->published = true;
-    sync->barriers++;
-    kw_server_barrier(sync->server, kw_durable_is_settled, on_fence_applied, sync);
-}
-
-static void on_fence_timer(uv_timer_t *timer) {
-    on_fence_published(timer->data);
+    struct ack *fence = ctx;
+    fence->is_valid = fence->version != 0;
+    poll_workers(&fence->timer);
 }
 
 /* An empty node ID lifts the fence. A planned fence holds back only the writes that replicas must confirm. */
@@ -208,11 +221,26 @@ static void on_fence(struct kw_meta_sync *sync, const struct kw_meta_push *push)
                           : push->kind == KW_META_PUSH_SUSPECT ? KW_FENCE_SUSPECT
                                                                : KW_FENCE_FENCED;
     if (push->bytes.len < sizeof(id)) memcpy(id, push->bytes.data, push->bytes.len);
-    if (!version && !sync->fence) return;
-    sync->fence = version;
-    sync->published = false;
-    uv_timer_stop(&sync->fence_timer);
-    kw_discovery_fence(sync->discovery, id, fence, version ? on_fence_published : NULL, sync);
+    if (!version && !sync->fence.version) return;
+    sync->fence.version = version;
+    sync->fence.is_valid = false;
+    uv_timer_stop(&sync->fence.timer);
+    kw_discovery_fence(sync->discovery, id, fence, version ? on_fence_published : NULL, &sync->fence);
+}
+
+/* A script that a worker is storing may reach the service after the flush, and the worker then deletes it. */
+static bool has_no_script_writes(const struct kw_worker *worker) {
+    return worker->scripts.writes == 0;
+}
+
+static void on_script_flush(struct kw_meta_sync *sync, uint64_t version) {
+    struct ack *flush = &sync->flush;
+    /* The first version is only a baseline: that flush happened before this process connected. */
+    if (flush->is_valid && version > flush->version) kw_scripts_clear(sync->server->scripts);
+    flush->is_valid = true;
+    /* A lagging node pushes an older version. New ones always increase, even after a restore. */
+    if (version > flush->version) flush->version = version;
+    poll_workers(&flush->timer);
 }
 
 /* ---- slot migrations ---- */
@@ -231,23 +259,6 @@ static void on_migration(struct kw_meta_sync *sync, uint32_t migration_id) {
 
 /* ---- durability ---- */
 
-/* The fewest and the most replicas that confirm any durable write of this proxy. Both are 0 if no write is durable. */
-struct durable_range {
-    unsigned weakest, strongest;
-};
-
-static struct durable_range durable_range(const struct kw_meta_sync *sync) {
-    const struct kw_families *families = kw_namespace_families();
-    unsigned setting = kw_server_limits(sync->server)->durable; /* a family can only raise it */
-    struct durable_range range = {setting, setting};
-    for (size_t i = 0; i < kw_families_count(families); i++) {
-        unsigned level = (unsigned)kw_families_rules(families, i)->durable;
-        if (!setting && level && (!range.weakest || level < range.weakest)) range.weakest = level;
-        if (level > range.strongest) range.strongest = level;
-    }
-    return range;
-}
-
 static void on_durable_recorded(void *ctx, int err, const char *reply, size_t len) {
     struct kw_meta_sync *sync = ctx;
     unsigned level = sync->durable_sent;
@@ -260,18 +271,25 @@ static void on_durable_recorded(void *ctx, int err, const char *reply, size_t le
 }
 
 void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
-    struct durable_range range = durable_range(sync);
-    unsigned level = range.weakest;
+    const struct kw_families *families = kw_namespace_families();
+    unsigned setting = kw_server_limits(sync->server)->durable; /* a family can only raise it */
+    /* The fewest and the most replicas that confirm any durable write of this proxy, or 0 if no write is durable. */
+    unsigned weakest = setting, strongest = setting;
+    for (size_t i = 0; i < kw_families_count(families); i++) {
+        unsigned level = (unsigned)kw_families_rules(families, i)->durable;
+        if (!setting && level && (!weakest || level < weakest)) weakest = level;
+        if (level > strongest) strongest = level;
+    }
     if (sync->closed) return;
-    kw_meta_watch_set_durable(sync->watch, range.strongest);
-    if (!level || sync->durable_sent) return;
-    if (level == sync->server->durable_recorded && !sync->durable_stale) return;
+    kw_meta_watch_set_durable(sync->watch, strongest);
+    if (!weakest || sync->durable_sent) return;
+    if (weakest == sync->server->durable_recorded && !sync->durable_stale) return;
     char key[KW_DURABLE_KEY_SIZE];
-    snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
+    snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, weakest);
     if (kw_meta_client_command(sync->client, on_durable_recorded, sync, "KEYWAY PUT families %s promised EXPECT ABSENT",
                                key))
         return;
-    sync->durable_sent = level;
+    sync->durable_sent = weakest;
     sync->durable_stale = false;
 }
 
@@ -288,11 +306,9 @@ static void on_prefix_registered(void *ctx KW_UNUSED, int err, const char *reply
 
 /* The first proxy that has a lock prefix makes it a cluster-wide setting. */
 static void register_prefix(struct kw_meta_sync *sync) {
-    char *value = kw_overrides_local_value(sync->overrides, KW_EMULATION_PREFIX_SETTING);
-    if (!value) return;
+    if (sync->overrides.has_lock_prefix || !sync->server->lock_prefix[0]) return;
     kw_meta_client_command(sync->client, on_prefix_registered, NULL, "KEYWAY PUT config %s %s EXPECT ABSENT",
-                           KW_EMULATION_PREFIX_SETTING, value);
-    kw_free(value);
+                           KW_EMULATION_PREFIX_SETTING, sync->server->lock_prefix);
 }
 
 static void on_settings(void *ctx, int err, const char *reply, size_t len) {
@@ -301,7 +317,7 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     sync->reading_settings = false;
     if (sync->closed) return;
     sync->applying_settings = true;
-    if (!err) err = kw_overrides_apply(sync->overrides, reply, len, &report);
+    if (!err) err = kw_overrides_apply(&sync->overrides, reply, len, &report);
     sync->applying_settings = false;
     if (err) {
         sync->settings_stale = true; /* retried with the next heartbeat */
@@ -405,7 +421,7 @@ static void on_push(void *ctx, const struct kw_meta_push *push) {
     case KW_META_PUSH_CONFIG: read_settings(sync); break;
     case KW_META_PUSH_REPORT: sync->hooks.on_report(sync->hooks.report_ctx); break;
     case KW_META_PUSH_ASK: sync->hooks.on_question(sync->server, push->number, push->bytes); break;
-    case KW_META_PUSH_FLUSH: kw_flush_apply(sync->flush, push->number); break;
+    case KW_META_PUSH_FLUSH: on_script_flush(sync, push->number); break;
     case KW_META_PUSH_MIGRATION: on_migration(sync, (uint32_t)push->number); break;
     case KW_META_PUSH_USERS: sync->hooks.on_users(sync->server->user_store); break;
     case KW_META_PUSH_FAMILIES:
@@ -441,14 +457,17 @@ void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out) {
         "meta_reconnects:%llu\r\nmeta_last_error:%s\r\n",
         status.up ? "up" : "down", status.node, status.leader, (unsigned long long)status.map_version, idle_ms,
         (unsigned long long)status.reconnects, status.up ? "" : status.why);
-    bool known = sync->server->may_lock_known;
-    kw_str_printf(out, "meta_cross_slot_writes:%s\r\n",
-                  sync->server->may_lock ? "enabled"
-                  : known                ? "disabled"
-                                         : "unknown");
+    const char *if_not_enabled = sync->server->may_lock_known ? "disabled" : "unknown";
+    kw_str_printf(out, "meta_cross_slot_writes:%s\r\n", sync->server->may_lock ? "enabled" : if_not_enabled);
 }
 
 /* ---- lifecycle ---- */
+
+static void init_timer(struct kw_meta_sync *sync, uv_loop_t *loop, uv_timer_t *timer) {
+    uv_timer_init(loop, timer);
+    timer->data = sync;
+    sync->open_timers++;
+}
 
 int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct kw_meta_sync_options *opts) {
     const char *address = opts->server->address, *colon = strrchr(address, ':');
@@ -462,11 +481,18 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
         .user = opts->user,
         .client_id_base = opts->server->client_id_base,
     };
-    struct kw_meta_sync *sync = kw_calloc(1, sizeof(*sync));
-    sync->discovery = opts->discovery;
-    sync->server = opts->server;
-    sync->hooks = opts->hooks;
-    sync->overrides = kw_overrides_new(opts->server->cfg);
+    struct kw_meta_sync *sync = kw_malloc(sizeof(*sync));
+    *sync = (struct kw_meta_sync){
+        .discovery = opts->discovery,
+        .server = opts->server,
+        .hooks = opts->hooks,
+        .overrides.cfg = opts->server->cfg,
+        .fence = {.sync = sync,
+                  .subcommand = "FENCED",
+                  .is_in_effect = kw_durable_is_settled,
+                  .on_reply = on_fence_acked},
+        .flush = {.sync = sync, .subcommand = "FLUSHED", .is_in_effect = has_no_script_writes},
+    };
     struct kw_meta_watch_options options = {
         .client = {.nodes = opts->server->meta_nodes,
                    .connection = {.mode = KW_META_ANY_NODE, .secret = opts->server->meta_secret},
@@ -480,17 +506,14 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
     kw_meta_guard_set(opts->has_seeds ? KW_META_GUARD_UNDECIDED : KW_META_GUARD_ON);
     int err = kw_meta_watch_new(&sync->watch, loop, &options);
     if (err) {
-        kw_overrides_free(sync->overrides);
         kw_free(sync);
         return err;
     }
     sync->client = kw_meta_watch_client(sync->watch);
-    sync->flush = kw_flush_new(loop, opts->server, sync->client);
     sync->families = kw_family_sync_new(loop, sync->client, opts->server, &opts->hooks.families);
-    uv_timer_init(loop, &sync->fence_timer);
-    sync->fence_timer.data = sync;
-    uv_timer_init(loop, &sync->migration_timer);
-    sync->migration_timer.data = sync;
+    init_timer(sync, loop, &sync->fence.timer);
+    init_timer(sync, loop, &sync->flush.timer);
+    init_timer(sync, loop, &sync->migration_timer);
     int rc = uv_mutex_init(&sync->lock);
     KW_ASSERT(rc == 0);
     *out = sync;
@@ -499,25 +522,21 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
 
 static void on_timer_closed(uv_handle_t *timer) {
     struct kw_meta_sync *sync = timer->data;
-    void (*closed)(void *ctx) = sync->closed;
-    void *closed_ctx = sync->closed_ctx;
+    if (--sync->open_timers > 0) return;
+    sync->closed(sync->closed_ctx);
     kw_map_unref(sync->map);
     kw_str_deinit(&sync->shard_registry);
     uv_mutex_destroy(&sync->lock);
-    kw_overrides_free(sync->overrides);
+    kw_overrides_deinit(&sync->overrides);
     kw_free(sync);
-    closed(closed_ctx);
-}
-
-static void on_fence_timer_closed(uv_handle_t *timer) {
-    uv_close((uv_handle_t *)&((struct kw_meta_sync *)timer->data)->migration_timer, on_timer_closed);
 }
 
 static void on_closed(void *ctx) {
     struct kw_meta_sync *sync = ctx;
-    kw_flush_close(sync->flush);
     kw_family_sync_close(sync->families);
-    uv_close((uv_handle_t *)&sync->fence_timer, on_fence_timer_closed);
+    uv_close((uv_handle_t *)&sync->fence.timer, on_timer_closed);
+    uv_close((uv_handle_t *)&sync->flush.timer, on_timer_closed);
+    uv_close((uv_handle_t *)&sync->migration_timer, on_timer_closed);
 }
 
 void kw_meta_sync_close(struct kw_meta_sync *sync, void (*closed)(void *ctx), void *ctx) {

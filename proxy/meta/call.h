@@ -4,28 +4,24 @@
 #include "proxy/request/async.h"
 #include "proxy/session/call.h"
 
-/*
- * Forwards the client's KEYWAY command, whose reply comes later. A metadata service must be configured. `changes` marks
- * a write. `checked` tells the service that the proxy has validated the setting in the command.
- */
-void kw_keyway_forward(struct kw_command_call *call, bool changes, bool checked);
+enum {
+    KW_KEYWAY_WRITE = 1,   /* the command gets a request ID */
+    KW_KEYWAY_CHECKED = 2, /* the proxy has validated the setting in the command */
+};
 
 /*
- * Sends the write `argv` (copied, starting with KEYWAY) with a request ID. A metadata service must be configured.
- * Makes `req` asynchronous. `finish` runs once, later, on the same worker, with the RESP2 reply or error in job->out.
- * It must complete the request.
+ * Sends a copy of a KEYWAY command to the metadata service, which must be configured. Makes `req` asynchronous, and
+ * completes it with the reply. If `finish` is not NULL, it must do that instead, and gets RESP2 in job->out.
  */
-void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
-                     void (*finish)(struct kw_job *job));
+void kw_keyway_send(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
+                    unsigned flags, void (*finish)(struct kw_job *job));
 
 /* Does kw_leader_send() for a command that has a RESP2 reply and needs no other option. */
 typedef bool kw_leader_reply_fn(void *ctx, const char *reply, size_t len);
 struct kw_meta_call *kw_leader_query(struct kw_meta_client *leader, const struct kw_arg *argv, size_t argc,
                                      unsigned timeout_ms, kw_leader_reply_fn *fn, void *ctx);
 
-/* ---- other_proxies.c: commands that cover the clients of all proxies. Without a metadata service, they cover only
- * this one.
- */
+/* ---- other_proxies.c: commands that cover the clients of all proxies, or of this one without a metadata service. */
 
 struct kw_peer_task;
 struct kw_server;

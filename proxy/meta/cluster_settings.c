@@ -5,7 +5,6 @@
 #include "proxy/meta/cluster_settings.h"
 
 #include <string.h>
-#include <sys/queue.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -33,37 +32,22 @@ struct stored_setting {
     unsigned long long version;
 };
 
-struct setting {
-    LIST_ENTRY(setting) entry;
+struct kw_override {
+    LIST_ENTRY(kw_override) entry;
     char *name;        /* owned */
     char *local_value; /* owned; the local value to restore */
     unsigned long long version;
-    bool seen;
 };
 
-struct kw_overrides {
-    struct kw_config *cfg;
-    bool prefix_seen;              /* the service has a lock-prefix */
-    bool databases_checked;        /* the database settings match the cluster's */
-    LIST_HEAD(, setting) settings; /* owned; the applied cluster-wide settings */
-};
-
-struct kw_overrides *kw_overrides_new(struct kw_config *cfg) {
-    struct kw_overrides *overrides = kw_calloc(1, sizeof(*overrides));
-    overrides->cfg = cfg;
-    return overrides;
-}
-
-static void drop(struct setting *item) {
+static void drop(struct kw_override *item) {
     LIST_REMOVE(item, entry);
     kw_free(item->name);
     kw_free(item->local_value);
     kw_free(item);
 }
 
-void kw_overrides_free(struct kw_overrides *overrides) {
+void kw_overrides_deinit(struct kw_overrides *overrides) {
     while (!LIST_EMPTY(&overrides->settings)) drop(LIST_FIRST(&overrides->settings));
-    kw_free(overrides);
 }
 
 static void keep_value(void *ctx, const char *name KW_UNUSED, const char *value) {
@@ -82,7 +66,6 @@ static char *current_value(struct kw_overrides *overrides, const char *name) {
  */
 static void check_lock_prefix(struct kw_overrides *overrides, const char *value) {
     char *local = current_value(overrides, KW_EMULATION_PREFIX_SETTING);
-    overrides->prefix_seen = true;
     if (local && strcmp(local, value) != 0) {
         kw_log(KW_LOG_WARNING,
                "Exiting: 'lock-prefix' is '%s' on this proxy but '%s' in the cluster. Set it to the cluster's value, "
@@ -100,14 +83,17 @@ static bool is_same(const char *a, const char *b) {
     return kw_namespace_parse_spread(a, &a_mask) && kw_namespace_parse_spread(b, &b_mask) && a_mask == b_mask;
 }
 
+static const struct stored_setting *find_row(const struct stored_setting *rows, const char *name) {
+    while (rows->name && strcmp(rows->name, name) != 0) rows++;
+    return rows->name ? rows : NULL;
+}
+
+/* Runs on the first read only. If proxies stored these settings, a misconfigured one could make the others exit. */
 static void check_setting(struct kw_overrides *overrides, const struct stored_setting *rows,
                           const struct compared_setting *setting) {
-    const char *name = setting->name, *value = setting->fallback;
-    for (const struct stored_setting *row = rows; row->name; row++) {
-        if (strcmp(row->name, name) != 0) continue;
-        if (setting->is_applied) return;
-        value = row->value;
-    }
+    const struct stored_setting *row = find_row(rows, setting->name);
+    const char *name = setting->name, *value = row ? row->value : setting->fallback;
+    if (row && setting->is_applied) return;
     char *local = current_value(overrides, name);
     if (local && !is_same(local, value)) {
         kw_log(KW_LOG_WARNING,
@@ -119,17 +105,6 @@ static void check_setting(struct kw_overrides *overrides, const struct stored_se
     kw_free(local);
 }
 
-/*
- * Checks the database settings once, on the first read. Proxies never store them, because a misconfigured new proxy
- * could then make all the others exit.
- */
-static void check_databases(struct kw_overrides *overrides, const struct stored_setting *rows) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !overrides->databases_checked; i++) {
-        check_setting(overrides, rows, &compared[i]);
-    }
-    overrides->databases_checked = true;
-}
-
 static bool is_only_compared(const char *name) {
     bool found = strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(compared); i++)
@@ -137,8 +112,8 @@ static bool is_only_compared(const char *name) {
     return found;
 }
 
-static struct setting *find(const struct kw_overrides *overrides, const char *name) {
-    struct setting *item = LIST_FIRST(&overrides->settings);
+static struct kw_override *find(const struct kw_overrides *overrides, const char *name) {
+    struct kw_override *item = LIST_FIRST(&overrides->settings);
     while (item && strcmp(item->name, name) != 0) item = LIST_NEXT(item, entry);
     return item;
 }
@@ -147,19 +122,10 @@ bool kw_overrides_include(const struct kw_overrides *overrides, const char *name
     return find(overrides, name) != NULL;
 }
 
-char *kw_overrides_local_value(struct kw_overrides *overrides, const char *name) {
-    bool shared = find(overrides, name) || (overrides->prefix_seen && strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0);
-    char *local = shared ? NULL : current_value(overrides, name);
-    if (local && local[0]) return local;
-    kw_free(local);
-    return NULL;
-}
-
 /* Applies one setting. Returns 0, or an error code with the reason in `err`. */
 static int apply_setting(struct kw_overrides *overrides, const char *name, const char *value,
                          unsigned long long version, struct kw_config_error *err) {
-    struct setting *item = find(overrides, name);
-    if (item) item->seen = true;
+    struct kw_override *item = find(overrides, name);
     if (item && item->version == version) return 0;
     char *before = item ? NULL : current_value(overrides, name);
     int rc = kw_config_set(overrides->cfg, name, value, err);
@@ -173,18 +139,17 @@ static int apply_setting(struct kw_overrides *overrides, const char *name, const
         item = kw_calloc(1, sizeof(*item));
         item->name = kw_strdup(name);
         item->local_value = before;
-        item->seen = true;
         LIST_INSERT_HEAD(&overrides->settings, item, entry);
     }
     item->version = version;
     return 0;
 }
 
-static void restore_removed(struct kw_overrides *overrides) {
+static void restore_removed(struct kw_overrides *overrides, const struct stored_setting *rows) {
     struct kw_config_error err;
-    for (struct setting *item = LIST_FIRST(&overrides->settings), *next; item; item = next) {
+    for (struct kw_override *item = LIST_FIRST(&overrides->settings), *next; item; item = next) {
         next = LIST_NEXT(item, entry);
-        if (item->seen) continue;
+        if (find_row(rows, item->name)) continue;
         int rc = kw_config_set(overrides->cfg, item->name, item->local_value, &err);
         kw_log(rc ? KW_LOG_WARNING : KW_LOG_NOTICE, "Cluster-wide setting '%s' was removed. %s%s", item->name,
                rc ? "Cannot restore this proxy's own value: " : "Restored this proxy's own value.", rc ? err.text : "");
@@ -204,17 +169,18 @@ static void append_result(struct kw_str *report, const char *name, unsigned long
 }
 
 static void apply_all(struct kw_overrides *overrides, const struct stored_setting *rows, struct kw_str *report) {
-    for (struct setting *item = LIST_FIRST(&overrides->settings); item; item = LIST_NEXT(item, entry))
-        item->seen = false;
-    overrides->prefix_seen = false;
-    check_databases(overrides, rows);
+    const struct stored_setting *prefix = find_row(rows, KW_EMULATION_PREFIX_SETTING);
+    for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !overrides->databases_checked; i++)
+        check_setting(overrides, rows, &compared[i]);
+    overrides->databases_checked = true;
+    overrides->has_lock_prefix = prefix != NULL;
     for (const struct stored_setting *row = rows; row->name; row++) {
         struct kw_config_error err = {""};
-        if (strcmp(row->name, KW_EMULATION_PREFIX_SETTING) == 0) check_lock_prefix(overrides, row->value);
+        if (row == prefix) check_lock_prefix(overrides, row->value);
         int rc = is_only_compared(row->name) ? 0 : apply_setting(overrides, row->name, row->value, row->version, &err);
         append_result(report, row->name, row->version, rc ? err.text : NULL);
     }
-    restore_removed(overrides);
+    restore_removed(overrides, rows);
 }
 
 /* The reply is a cursor and a flat list of names, values and versions. */

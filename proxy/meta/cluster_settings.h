@@ -4,14 +4,19 @@
  */
 #pragma once
 
+#include <sys/queue.h>
+
 #include "base/str.h"
 
-struct kw_config;
-struct kw_overrides;
+/* Initialize it with `cfg` and zeros. */
+struct kw_overrides {
+    struct kw_config *cfg;             /* borrowed */
+    bool has_lock_prefix;              /* the service has a lock-prefix */
+    bool databases_checked;            /* the database settings match the cluster's */
+    LIST_HEAD(, kw_override) settings; /* owned; the applied cluster-wide settings */
+};
 
-/* `cfg` is borrowed. */
-struct kw_overrides *kw_overrides_new(struct kw_config *cfg);
-void kw_overrides_free(struct kw_overrides *overrides);
+void kw_overrides_deinit(struct kw_overrides *overrides);
 
 /*
  * Applies the changed settings in `reply`, the RESP2 reply to KEYWAY SCAN config. Appends each result to `report`, in
@@ -21,6 +26,3 @@ int kw_overrides_apply(struct kw_overrides *overrides, const char *reply, size_t
 
 /* Returns true if a cluster-wide setting overrides this directive. */
 bool kw_overrides_include(const struct kw_overrides *overrides, const char *name);
-
-/* Returns a copy of the local value, which the caller frees. Returns NULL if it is empty or the service has a value. */
-char *kw_overrides_local_value(struct kw_overrides *overrides, const char *name);

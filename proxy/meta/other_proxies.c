@@ -110,14 +110,13 @@ static bool on_answers(void *ctx, const char *reply, size_t len) {
     return true;
 }
 
-/* Returns true if on_answers() will run. */
-static bool ask_others(struct kw_peer_task *task) {
+/* Asks the proxy that has this client, or all proxies if it is 0. Returns true if on_answers() will run. */
+static bool ask_others(struct kw_peer_task *task, uint64_t client_id) {
     const struct kw_server *server = task->home->server;
     if (task->command->is_local || has_found_client(task)) return false;
     struct kw_meta_client *leader = kw_worker_leader(task->home);
     if (!leader) return false;
     struct kw_str question = {0}, client = {0};
-    uint64_t client_id = task->id_count == 1 ? task->ids[0] : 0;
     bool asked = false;
     kw_resp_command_argv(&question, task->args.argv, task->args.argc);
     kw_str_printf(&client, "%llu",
@@ -164,18 +163,12 @@ void kw_peers_ask(struct kw_worker *home, uint64_t client_id, struct kw_args *ar
     static const struct kw_peer_command repeatable = {.changes = false};
     KW_ASSERT(on_results);
     struct kw_peer_task *task = kw_malloc(sizeof(*task));
-    *task = (struct kw_peer_task){.command = &repeatable,
-                                  .args = *args,
-                                  .home = home,
-                                  .req = kw_request_new(home),
-                                  .on_results = on_results,
-                                  .ctx = ctx,
-                                  .ids = kw_malloc(sizeof(client_id)),
-                                  .id_count = 1};
+    *task = (struct kw_peer_task){
+        .command = &repeatable, .args = *args, .home = home, .on_results = on_results, .ctx = ctx};
     *args = (struct kw_args){0};
-    task->ids[0] = client_id;
+    task->req = kw_request_new(home);
     kw_request_begin_async(home, task->req);
-    if (!ask_others(task)) finish(task);
+    if (!ask_others(task, client_id)) finish(task);
 }
 
 /* ---- answering */
@@ -247,7 +240,7 @@ void kw_peer_task_done(struct kw_worker *home, void *ctx) {
     if (!task->caller_id) {
         kw_request_withdraw_async(home, task->req);
         kw_mailbox_call(&home->server->mailbox, send_answer, task);
-    } else if (!ask_others(task)) {
+    } else if (!ask_others(task, task->id_count == 1 ? task->ids[0] : 0)) {
         finish(task);
     }
 }

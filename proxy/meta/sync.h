@@ -84,5 +84,5 @@ bool kw_meta_sync_overrides(const struct kw_meta_sync *sync, const char *name);
 /* Appends the fields for INFO. `sync` is NULL when no service is configured. Any thread. */
 void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out);
 
-/* Closes the connection. `closed` runs from the loop, when all memory is freed. Main thread. */
+/* Closes the connection. `closed` runs from the loop, which then frees `sync`. Main thread. */
 void kw_meta_sync_close(struct kw_meta_sync *sync, void (*closed)(void *ctx), void *ctx);
