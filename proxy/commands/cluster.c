@@ -9,7 +9,6 @@
  * The configured proxy list is process-wide. If there is none, each call builds a temporary list.
  */
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <uv.h>
 

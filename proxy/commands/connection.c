@@ -53,13 +53,15 @@ static void set_text(char **field, const struct kw_arg *value) {
     *field = value->len ? kw_strndup(value->data, value->len) : NULL;
 }
 
-static const char bad_name[] = "ERR Client names cannot contain spaces, newlines or special characters.";
+/* Returns false after writing an error. */
+static bool check_name(struct kw_command_call *call, const struct kw_arg *name) {
+    if (kw_arg_is_visible(name)) return true;
+    kw_str_resp_error(call->out, "ERR Client names cannot contain spaces, newlines or special characters.");
+    return false;
+}
 
 void kw_cmd_client_setname(struct kw_command_call *call) {
-    if (!kw_arg_is_visible(&call->argv[2])) {
-        kw_str_resp_error(call->out, "%s", bad_name);
-        return;
-    }
+    if (!check_name(call, &call->argv[2])) return;
     set_text(&kw_session_cold(call->session)->name, &call->argv[2]);
     kw_str_resp_simple(call->out, "OK");
 }
@@ -112,10 +114,7 @@ static bool hello_option(struct kw_command_call *call, size_t *i, const struct k
         if (!kw_access_login(call->session, call->argv, option + 1, option + 2, call->out)) return false;
         *i += 2;
     } else if (kw_arg_is(option, "setname") && remaining >= 1) {
-        if (!kw_arg_is_visible(option + 1)) {
-            kw_str_resp_error(call->out, "%s", bad_name);
-            return false;
-        }
+        if (!check_name(call, option + 1)) return false;
         *name = option + 1;
         if (!kw_dialect_has(KW_DIALECT_HELLO_AUTH_FIRST)) set_text(&kw_session_cold(call->session)->name, *name);
         *i += 1;
@@ -130,15 +129,13 @@ static bool hello_option(struct kw_command_call *call, size_t *i, const struct k
 /* HELLO [protover [AUTH user password] [SETNAME name]] */
 void kw_cmd_hello(struct kw_command_call *call) {
     long long version = kw_session_resp(call->session);
-    if (call->argc > 1) {
-        if (!kw_arg_int(&call->argv[1], &version)) {
-            kw_str_resp_error(call->out, "ERR Protocol version is not an integer or out of range");
-            return;
-        }
-        if (version != 2 && version != 3) {
-            kw_str_resp_error(call->out, "NOPROTO unsupported protocol version");
-            return;
-        }
+    if (call->argc > 1 && !kw_arg_int(&call->argv[1], &version)) {
+        kw_str_resp_error(call->out, "ERR Protocol version is not an integer or out of range");
+        return;
+    }
+    if (version != 2 && version != 3) {
+        kw_str_resp_error(call->out, "NOPROTO unsupported protocol version");
+        return;
     }
     const struct kw_arg *name = NULL;
     for (size_t i = 2; i < call->argc; i++) {
@@ -166,10 +163,7 @@ void kw_cmd_reset(struct kw_command_call *call) {
     kw_tracking_stop(session);
     kw_monitor_stop(session);
     session->pipeline.reply_off = session->reply_skip_next = false;
-    if (session->cold) {
-        kw_free(session->cold->name);
-        session->cold->name = NULL;
-    }
+    if (session->cold) set_text(&session->cold->name, &(struct kw_arg){0});
     session->pipeline.resp3 = session->pipeline.no_touch = false;
     if (kw_dialect_has(KW_DIALECT_RESET_NO_EVICT)) session->no_evict = false;
     kw_session_select(session, 0);

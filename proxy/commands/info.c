@@ -177,24 +177,19 @@ static void set_cpu(struct info *info) {
     set_seconds(info, "used_cpu_user_main_thread", info->workers_user);
 }
 
-static void set_statistics(struct info *info) {
+static void set_sections(struct info *info) {
     struct kw_str lines = {0};
     kw_stats_print_commands(&info->stats, &lines);
     kw_info_merge_set_section(&info->text, "Commandstats", &lines);
     kw_str_clear(&lines);
     kw_stats_print_errors(&info->stats, &lines);
     kw_info_merge_set_section(&info->text, "Errorstats", &lines);
+    kw_str_clear(&lines);
+    /* Newer servers describe their cluster in these sections, but that cluster is hidden from clients. */
+    kw_info_merge_set_section(&info->text, "Cluster Info", &lines); /* a cluster client uses CLUSTER INFO */
+    kw_str_printf(&lines, "cluster_enabled:%d\r\n", info->shows_cluster);
+    kw_info_merge_set_section(&info->text, "Cluster", &lines);
     kw_str_deinit(&lines);
-}
-
-static void set_cluster(struct info *info) {
-    struct kw_str line = {0};
-    /* Newer servers describe their cluster in this section, but that cluster is hidden from clients. */
-    kw_str_printf(&line, "cluster_enabled:%d\r\n", info->shows_cluster);
-    kw_info_merge_set_section(&info->text, "Cluster", &line);
-    kw_str_clear(&line);
-    kw_info_merge_set_section(&info->text, "Cluster Info", &line); /* a cluster client uses CLUSTER INFO */
-    kw_str_deinit(&line);
 }
 
 /* Returns the number after `name` in a line of the Keyspace section, or 0. */
@@ -323,8 +318,7 @@ static void finish(struct kw_worker *worker KW_UNUSED, void *context, int resp, 
     set_server(info);
     set_counts(info);
     set_cpu(info);
-    set_statistics(info);
-    set_cluster(info);
+    set_sections(info);
     /* A client that discovers replicas must not connect to a node. */
     kw_info_merge_set_replica_address(&info->text, info->address.host, info->address.port);
     kw_info_merge_print(&info->text, &text);
@@ -467,15 +461,12 @@ static bool needs_shards(const struct info *info) {
 static void build_query(const struct info *info, struct kw_str *query) {
     if (info->with_sizes) {
         kw_db_script_start_node_call(query, kw_lua_database_info, KW_DATABASES_MAX, 0, info->sections.argc);
-        kw_resp_args(query, info->sections.argv, info->sections.argc);
-        return;
-    }
-    if (info->per_shard) {
+    } else if (info->per_shard) {
         kw_resp_command(query, "INFO memory stats replication");
-        return;
+    } else {
+        /* If no Redis section is requested, the query only checks which shards serve. */
+        kw_resp_command_start(query, info->sections.argc, info->redis ? "INFO" : "INFO replication keyway");
     }
-    /* If no Redis section is requested, the query only checks which shards serve. */
-    kw_resp_command_start(query, info->sections.argc, info->redis ? "INFO" : "INFO replication keyway");
     kw_resp_args(query, info->sections.argv, info->sections.argc);
 }
 

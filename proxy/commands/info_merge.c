@@ -29,7 +29,7 @@ struct kw_info_line {
     bool header; /* a line such as "# Memory"; `name` is "Memory" */
     char *name;  /* owned */
     enum combine rule;
-    struct kw_str value;
+    struct kw_str value; /* of a header: the lines that replace its fields */
 };
 
 /*
@@ -155,8 +155,7 @@ static bool has_dynamic_fields(const char *section) {
 }
 
 static bool is_other_database(const char *name) {
-    return name[0] == 'd' && name[1] == 'b' && isdigit((unsigned char)name[2]) &&
-           (name[2] != '0' || isdigit((unsigned char)name[3]));
+    return is_numbered(name, "db") && (name[2] != '0' || isdigit((unsigned char)name[3]));
 }
 
 /* ---- Values. */
@@ -460,13 +459,8 @@ void kw_info_merge_set_section(struct kw_info_merge *merge, const char *section,
     for (size_t i = header + 1; i < end; i++) line_free(&merge->lines[i]);
     memmove(&merge->lines[header + 1], &merge->lines[end], (merge->count - end) * sizeof(*merge->lines));
     merge->count -= end - header - 1;
-    size_t at = header;
-    for (struct kw_arg rest = {lines->data, lines->len}; rest.len;) {
-        struct kw_arg line = kw_arg_cut(&rest, '\n'), value = kw_arg_cut(&line, '\r');
-        size_t len = value.len;
-        struct kw_arg name = kw_arg_cut(&value, ':');
-        if (name.len < len) insert(merge, ++at, false, name, value);
-    }
+    kw_str_clear(&merge->lines[header].value);
+    kw_str_append(&merge->lines[header].value, lines->data, lines->len);
 }
 
 /* ---- Derived fields. */
@@ -524,7 +518,7 @@ void kw_info_merge_print(const struct kw_info_merge *merge, struct kw_str *out) 
     for (size_t i = 0; i < merge->count; i++) {
         const struct kw_info_line *line = &merge->lines[i];
         if (line->header) {
-            kw_str_printf(out, "%s# %s\r\n", out->len ? "\r\n" : "", line->name);
+            kw_str_printf(out, "%s# %s\r\n%s", out->len ? "\r\n" : "", line->name, line->value.data);
         } else {
             kw_str_printf(out, "%s:%s\r\n", line->name, line->value.data);
         }

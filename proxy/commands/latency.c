@@ -118,29 +118,23 @@ void kw_cmd_latency_history(struct kw_command_call *call) {
 
 /* Skips shards that have no samples for the event, and fails only if none has any. */
 static void finish_graph(struct kw_gathered *all) {
-    uint32_t kept = 0;
-    const redisReply *error = NULL, *real_error = NULL;
+    struct kw_gathered with_samples = *all;
+    with_samples.count = 0;
+    const char *error = NULL;
     for (uint32_t i = 0; i < all->count; i++) {
         redisReply *reply = all->replies[i];
-        if (reply->type == REDIS_REPLY_ERROR) {
-            error = reply;
-            if (!kw_redis_is_error(reply, "ERR No samples available for event")) real_error = reply;
-            continue;
-        }
-        const char *name = all->names[i];
+        if (kw_redis_is_error(reply, "ERR No samples available for event")) continue;
+        error = kw_redis_error(reply, error);
         /* Swap the replies instead of dropping them, because the caller frees the entire array. */
-        all->replies[i] = all->replies[kept];
-        all->names[i] = all->names[kept];
-        all->replies[kept] = reply;
-        all->names[kept++] = name;
+        all->replies[i] = all->replies[with_samples.count];
+        all->replies[with_samples.count] = reply;
+        all->names[with_samples.count++] = all->names[i];
     }
-    if (real_error || kept == 0) {
-        if (error) kw_str_resp_error(all->out, "%s", (real_error ? real_error : error)->str);
-        return;
+    if (error || with_samples.count == 0) {
+        kw_str_resp_error(all->out, "%s", error ? error : all->replies[0]->str);
+    } else {
+        kw_gather_texts(&with_samples);
     }
-    struct kw_gathered with_samples = *all;
-    with_samples.count = kept;
-    kw_gather_texts(&with_samples);
 }
 
 void kw_cmd_latency_graph(struct kw_command_call *call) {
@@ -157,17 +151,6 @@ struct histogram {
     uint32_t shard_count;
 };
 
-static struct histogram *find_or_add_histogram(struct histogram *all, size_t *count, const redisReply *name,
-                                               uint32_t shards) {
-    for (size_t i = 0; i < *count; i++) {
-        if (kw_redis_same(all[i].name, name)) return &all[i];
-    }
-    struct histogram *added = &all[(*count)++];
-    added->name = name;
-    added->shard_buckets = kw_calloc(shards, sizeof(redisReply *));
-    return added;
-}
-
 /* Parses name, ["calls", n, "histogram_usec", [bound, cumulative calls, ...]], ... */
 static size_t read_histograms(const redisReply *source, struct histogram *all, size_t count, uint32_t shards) {
     for (size_t i = 0; i + 1 < kw_redis_len(source); i += 2) {
@@ -176,7 +159,9 @@ static size_t read_histograms(const redisReply *source, struct histogram *all, s
         const redisReply *calls = kw_redis_at_of(body, 1, REDIS_REPLY_INTEGER);
         const redisReply *buckets = kw_redis_at_of(body, 3, REDIS_REPLY_ARRAY);
         if (!name || !calls || !buckets) continue;
-        struct histogram *hist = find_or_add_histogram(all, &count, name, shards);
+        struct histogram *hist = all;
+        while (hist->name && !kw_redis_same(hist->name, name)) hist++;
+        if (!hist->name) all[count++] = (struct histogram){name, 0, kw_calloc(shards, sizeof(redisReply *)), 0};
         if (hist->shard_count == shards) continue;
         hist->calls += calls->integer;
         hist->shard_buckets[hist->shard_count++] = buckets;

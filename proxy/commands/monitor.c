@@ -158,12 +158,6 @@ void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *fra
     kw_free(argv);
 }
 
-static void batch_unref(struct batch *batch) {
-    if (atomic_fetch_sub(&batch->refs, 1) > 1) return;
-    kw_str_deinit(&batch->lines);
-    kw_free(batch);
-}
-
 /* Sends the lines to every monitor of the worker, by reference to one chunk. */
 static void deliver(struct kw_worker *worker, const struct kw_str *lines) {
     if (!worker->monitor->sessions) return;
@@ -187,12 +181,9 @@ static void deliver(struct kw_worker *worker, const struct kw_str *lines) {
 static void on_batch(struct kw_worker *worker, void *ctx) {
     struct batch *batch = ctx;
     deliver(worker, &batch->lines);
-    batch_unref(batch);
-}
-
-static void post_batch(struct kw_worker *to, struct batch *batch) {
-    atomic_fetch_add(&batch->refs, 1);
-    if (!kw_mailbox_call(&to->mailbox, on_batch, batch)) batch_unref(batch);
+    if (atomic_fetch_sub(&batch->refs, 1) > 1) return;
+    kw_str_deinit(&batch->lines);
+    kw_free(batch);
 }
 
 void kw_monitor_flush(struct kw_worker *worker) {
@@ -203,10 +194,11 @@ void kw_monitor_flush(struct kw_worker *worker) {
     worker->monitor->lines = (struct kw_str){0};
     for (unsigned i = 0; i < worker->server->worker_count; i++) {
         struct kw_worker *other = &worker->server->workers[i];
-        if (other != worker && atomic_load(&other->monitor->count) > 0) post_batch(other, batch);
+        if (other == worker || atomic_load(&other->monitor->count) == 0) continue;
+        atomic_fetch_add(&batch->refs, 1);
+        if (!kw_mailbox_call(&other->mailbox, on_batch, batch)) atomic_fetch_sub(&batch->refs, 1);
     }
-    deliver(worker, &batch->lines);
-    batch_unref(batch);
+    on_batch(worker, batch);
 }
 
 /* ---- Command handler ---- */

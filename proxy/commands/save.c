@@ -19,6 +19,8 @@ void kw_cmd_bgsave(struct kw_command_call *call) {
     kw_gather(call, kw_gather_first_status, &(struct kw_broadcast_options){.tolerant = cancels});
 }
 
+#define STATUS_QUERY "INFO server persistence" /* the reply to the preceding command is skipped */
+
 enum { POLL_US = 20 * 1000 };
 
 struct save {
@@ -68,16 +70,11 @@ static bool merge_status(struct kw_worker *worker, struct kw_request *parent) {
     return true;
 }
 
-/* Appends the query for parse_status(). The reply to the preceding command is skipped. */
-static void append_status_query(struct kw_str *frame) {
-    kw_resp_command(frame, "INFO server persistence");
-}
-
 static void poll_status(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
     /* No shard has this many replicas, so WAIT simply sleeps for POLL_US. */
     struct kw_str frame = {0};
     kw_resp_command(&frame, "WAIT 9999 %d", POLL_US / 1000);
-    append_status_query(&frame);
+    kw_resp_command(&frame, STATUS_QUERY);
     struct kw_broadcast_options options = {
         .plain = true, .private_links = true, .blocks = true, .block_us = POLL_US, .skip = 1};
     kw_broadcast_again(parent, frame.data, frame.len, &options);
@@ -87,7 +84,7 @@ static void poll_status(struct kw_worker *worker KW_UNUSED, struct kw_request *p
 void kw_cmd_save(struct kw_command_call *call) {
     struct kw_str frame = {0};
     kw_resp_command(&frame, "BGSAVE");
-    append_status_query(&frame);
+    kw_resp_command(&frame, STATUS_QUERY);
     struct save *save = kw_calloc(1, sizeof(*save));
     save->steps.next = poll_status;
     struct kw_broadcast_options options = {

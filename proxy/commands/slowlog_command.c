@@ -22,13 +22,13 @@ enum { DEFAULT_COUNT = 10 };
 struct query {
     struct kw_slow_list list;
     size_t limit;
-    bool clear;
+    enum { GET, LEN, RESET } action;
     bool named; /* use the KEYWAY SLOWLOG format */
 };
 
 static void collect_entries(struct kw_worker *worker, void *context) {
     struct query *q = context;
-    if (q->clear) kw_slowlog_clear(worker->slowlog);
+    if (q->action == RESET) kw_slowlog_clear(worker->slowlog);
     kw_slow_list_add(&q->list, worker->slowlog, kw_server_limits(worker->server)->slowlog_max_len);
 }
 
@@ -61,10 +61,14 @@ static void print_entry(struct kw_str *out, const struct kw_slow_entry *entry) {
     kw_slow_entry_print_client(out, entry);
 }
 
-static void finish_get(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
+static void finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
     struct query *q = context;
     select_entries(worker->server, q);
-    kw_str_resp_array(out, q->list.count);
+    switch (q->action) {
+    case RESET: kw_str_resp_simple(out, "OK"); return;
+    case LEN: kw_str_resp_int(out, (long long)q->list.count); return;
+    case GET: kw_str_resp_array(out, q->list.count);
+    }
     for (size_t i = 0; i < q->list.count; i++) {
         if (q->named) {
             kw_slow_entry_print_named(out, resp, worker->server->executions, &q->list.entries[i]);
@@ -74,25 +78,13 @@ static void finish_get(struct kw_worker *worker, void *context, int resp, struct
     }
 }
 
-static void finish_len(struct kw_worker *worker, void *context, int resp KW_UNUSED, struct kw_str *out) {
-    struct query *q = context;
-    select_entries(worker->server, q);
-    kw_str_resp_int(out, (long long)q->list.count);
-}
-
-static void finish_reset(struct kw_worker *worker KW_UNUSED, void *context KW_UNUSED, int resp KW_UNUSED,
-                         struct kw_str *out) {
-    kw_str_resp_simple(out, "OK");
-}
-
 static void query_free(void *context) {
     struct query *q = context;
     kw_slow_list_deinit(&q->list);
     kw_free(q);
 }
 
-static void start_query(struct kw_command_call *call, const struct query *initial,
-                        void (*finish)(struct kw_worker *, void *, int, struct kw_str *)) {
+static void start_query(struct kw_command_call *call, const struct query *initial) {
     struct query *q = kw_malloc(sizeof(*q));
     *q = *initial;
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
@@ -101,8 +93,8 @@ static void start_query(struct kw_command_call *call, const struct query *initia
 
 /* The optional count is argv[count_at]. */
 static void start_get(struct kw_command_call *call, size_t count_at, bool named) {
-    struct query initial = {.limit = DEFAULT_COUNT, .named = named};
-    if (kw_command_count_arg(call, count_at, &initial.limit)) start_query(call, &initial, finish_get);
+    struct query initial = {.action = GET, .limit = DEFAULT_COUNT, .named = named};
+    if (kw_command_count_arg(call, count_at, &initial.limit)) start_query(call, &initial);
 }
 
 void kw_cmd_slowlog_get(struct kw_command_call *call) {
@@ -114,11 +106,11 @@ void kw_cmd_keyway_slowlog_get(struct kw_command_call *call) {
 }
 
 void kw_cmd_slowlog_len(struct kw_command_call *call) {
-    start_query(call, &(struct query){.limit = SIZE_MAX, .named = kw_arg_is(&call->argv[0], "keyway")}, finish_len);
+    start_query(call, &(struct query){.action = LEN, .limit = SIZE_MAX, .named = kw_arg_is(&call->argv[0], "keyway")});
 }
 
 void kw_cmd_slowlog_reset(struct kw_command_call *call) {
-    start_query(call, &(struct query){.clear = true}, finish_reset);
+    start_query(call, &(struct query){.action = RESET});
 }
 
 void kw_cmd_keyway_culprits(struct kw_command_call *call) {

@@ -12,9 +12,6 @@
  */
 #pragma once
 
-#include "base/arg.h"
-#include "cluster/catalog/command.h"
-
 struct kw_call;
 struct kw_session;
 struct kw_worker;

@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/resp/command_writer.h"
 #include "base/server_dialect.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/key_name_positions.h"
@@ -169,10 +170,7 @@ static bool fail_when_run(struct kw_mapping *mapping, const char *error) {
     struct kw_str text = {0};
     bool single_slot = kw_namespace_is_single_slot(mapping->ns),
          keyless = !single_slot && kw_arg_is(&mapping->argv[2], "0");
-    kw_str_resp_array(&text, keyless ? 4 : 5);
-    kw_str_resp_text(&text, "EVAL");
-    kw_str_resp_text(&text, kw_lua_wrappers_error);
-    kw_str_resp_text(&text, keyless ? "0" : "1");
+    kw_resp_command_start(&text, keyless ? 1 : 2, "EVAL %s %d", kw_lua_wrappers_error, keyless ? 0 : 1);
     if (single_slot)
         kw_str_resp_bulk(&text, mapping->ns->tag, mapping->ns->tag_len);
     else if (!keyless)

@@ -5,9 +5,7 @@
  */
 #pragma once
 
-#include "base/arg.h"
 #include "base/str.h"
-#include "cluster/catalog/command.h"
 #include "proxy/dispatch/key_mapping.h"
 
 struct kw_pipeline;

@@ -30,10 +30,7 @@ static void finish_exists(struct kw_gathered *all) {
     kw_str_resp_array(all->out, known->count);
     for (size_t n = 0; n < known->count; n++) {
         bool everywhere = !all->is_partial;
-        for (uint32_t i = 0; i < all->count; i++) {
-            const redisReply *exists = kw_redis_at_of(all->replies[i], n, REDIS_REPLY_INTEGER);
-            everywhere = everywhere && exists && exists->integer;
-        }
+        for (uint32_t i = 0; i < all->count; i++) everywhere &= kw_redis_int(kw_redis_at(all->replies[i], n), 0) != 0;
         kw_str_resp_int(all->out, everywhere || known->cached[n]);
     }
 }
@@ -102,21 +99,26 @@ void kw_cmd_script_debug(struct kw_command_call *call) {
 /* The priority of a shard's reply. The client gets the highest. */
 enum priority { NOT_BUSY, OTHER_ERROR, KILLED, UNKILLABLE };
 
-static enum priority priority_of(const struct kw_request *part) {
+static int priority_of(const struct kw_request *part) {
     if (part->reply_type != '-') return KILLED;
     if (kw_request_has_error(part, "NOTBUSY")) return NOT_BUSY;
     return kw_request_has_error(part, "UNKILLABLE") ? UNKILLABLE : OTHER_ERROR;
 }
 
-static bool merge_kill(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
+/* Passes on the first reply with the highest priority. */
+static bool reply_with_best(struct kw_request *parent, int (*priority)(const struct kw_request *part)) {
     struct kw_group *group = parent->group;
     struct kw_request *best = group->parts[0];
     for (uint32_t i = 1; i < group->part_count; i++) {
-        if (priority_of(group->parts[i]) > priority_of(best)) best = group->parts[i];
+        if (priority(group->parts[i]) > priority(best)) best = group->parts[i];
     }
     kw_outq_splice(&parent->reply, &best->reply);
     parent->reply_type = best->reply_type;
     return true;
+}
+
+static bool merge_kill(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
+    return reply_with_best(parent, priority_of);
 }
 
 /* Like merge_kill(), while a cross-slot script that has written is running. */
@@ -146,26 +148,15 @@ void kw_cmd_script_kill(struct kw_command_call *call) {
 
 /* ---- FUNCTION STATS: from the shard that runs a script. The libraries are the same on all shards. */
 
-static bool runs_script(const struct kw_request *part) {
-    static const char *const idle[] = {"*4\r\n$14\r\nrunning_script\r\n$-1\r\n",
-                                       "%2\r\n$14\r\nrunning_script\r\n_\r\n"};
+static int runs_script(const struct kw_request *part) {
     char head[48];
     size_t len = kw_outq_peek(&part->reply, head, sizeof(head));
-    for (size_t i = 0; i < KW_ARRAY_LEN(idle); i++) {
-        if (kw_starts_with(head, len, idle[i])) return false;
-    }
-    return true;
+    return !kw_starts_with(head, len, "*4\r\n$14\r\nrunning_script\r\n$-1\r\n") &&
+           !kw_starts_with(head, len, "%2\r\n$14\r\nrunning_script\r\n_\r\n");
 }
 
 static bool merge_running(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
-    struct kw_group *group = parent->group;
-    struct kw_request *shown = group->parts[0];
-    for (uint32_t i = 0; i < group->part_count; i++) {
-        if (runs_script(group->parts[i])) shown = group->parts[i];
-    }
-    kw_outq_splice(&parent->reply, &shown->reply);
-    parent->reply_type = shown->reply_type;
-    return true;
+    return reply_with_best(parent, runs_script);
 }
 
 void kw_cmd_function_stats(struct kw_command_call *call) {

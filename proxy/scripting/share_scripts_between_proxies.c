@@ -3,7 +3,7 @@
  * can wait for one query. Every query completes, because the client times out (meta/client/meta_client.h).
  *
  * A flush can overtake a store that is in flight. That script is deleted as soon as its write completes, and until then
- * this proxy does not acknowledge the flush (proxy/meta/script_flush.h).
+ * this proxy does not acknowledge the flush (proxy/meta/apply_updates.c).
  */
 #include "proxy/scripting/registry.h"
 
@@ -52,7 +52,7 @@ enum {
     CHANGING_US = 1000 * 1000,    /* the cache is bypassed for this long after a local change */
 };
 
-enum query_kind { QUERY_FETCH, QUERY_STORE, QUERY_FLUSH, QUERY_REMOVE, QUERY_REPORT, QUERY_FUNCTIONS, QUERY_ABANDONED };
+enum query_kind { QUERY_FETCH, QUERY_STORE, QUERY_FLUSH, QUERY_FUNCTIONS, QUERY_ABANDONED };
 
 struct kw_script_query {
     struct kw_script_query *next;
@@ -83,12 +83,10 @@ static struct kw_scripts *scripts_of(const struct kw_worker *worker) {
 /* ---- queries */
 
 static struct kw_script_query *add_query(struct kw_worker *worker, enum query_kind kind, const char *sha1) {
-    struct kw_script_query *query = kw_calloc(1, sizeof(*query));
-    query->worker = worker;
-    query->kind = kind;
+    struct kw_script_query *query = kw_malloc(sizeof(*query));
+    *query = (struct kw_script_query){.next = worker->scripts.registry->queries, .worker = worker, .kind = kind};
     query->generation = kw_scripts_generation(scripts_of(worker));
     memcpy(query->sha1, sha1, strlen(sha1));
-    query->next = worker->scripts.registry->queries;
     worker->scripts.registry->queries = query;
     return query;
 }
@@ -146,16 +144,14 @@ static void finish(struct kw_script_query *query, const char *error) {
 /* ---- storing scripts */
 
 static bool on_removed(void *ctx, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
-    struct kw_script_query *query = ctx;
-    query->worker->scripts.writes--;
-    finish(query, NULL);
+    ((struct kw_worker *)ctx)->scripts.writes--;
     return true;
 }
 
 static void remove_script(struct kw_worker *worker, const char *sha1) {
     const struct kw_arg argv[] = {{"KEYWAY", 6}, {"DELETE", 6}, {"scripts", 7}, {sha1, KW_SHA1_HEX}};
     worker->scripts.writes++;
-    send_query(worker, QUERY_REMOVE, sha1, argv, KW_ARRAY_LEN(argv), STORE_MS, on_removed);
+    kw_leader_query(kw_worker_leader(worker), argv, KW_ARRAY_LEN(argv), STORE_MS, on_removed, worker);
 }
 
 static bool on_stored(void *ctx, const char *reply, size_t len KW_UNUSED) {
@@ -372,17 +368,16 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
     });
 }
 
-/* Returns the maximum acceptable age of the function list, or 0 if it is not needed. It is short if the proxy's copy
- * runs. */
-static uint64_t functions_max_age_us(struct kw_session *session, const struct kw_command *cmd,
-                                     const struct kw_script_plan *plan, const struct kw_arg *argv, size_t argc) {
+/* Returns the maximum age of the function list, or 0 if it is not needed. It is short if the proxy's copy runs. */
+static uint64_t functions_max_age_us(const struct kw_call *call, const struct kw_script_plan *plan) {
+    struct kw_session *session = call->session;
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
-    bool is_built_in = kw_library_has(&argv[1]);
+    bool is_built_in = kw_library_has(&call->argv[1]);
     if (plan->is_replaced || plan->may_leave_slot || (plan->names && !is_built_in) || kw_transaction_is_fenced(session))
         return FUNCTIONS_US;
     if (!(ns && kw_namespace_is_single_slot(ns))) {
         struct kw_plan keys;
-        kw_planner_plan(session->worker->planner, cmd, argv, argc, &keys);
+        kw_planner_plan(session->worker->planner, call->cmd, call->argv, call->argc, &keys);
         if (session->transaction || keys.cross_slot) return FUNCTIONS_US;
     }
     return is_built_in ? 0 : NATIVE_US;
@@ -404,7 +399,7 @@ static bool awaits_functions(struct kw_call *call, const struct kw_script_plan *
     call->is_read_only_function = is_from_pause && kw_script_cache_is_read_only_function(worker->scripts.cache, name);
     if (was_queried(session)) return false;
 
-    uint64_t max_age_us = pause ? FUNCTIONS_US : functions_max_age_us(session, call->cmd, plan, call->argv, call->argc);
+    uint64_t max_age_us = pause ? FUNCTIONS_US : functions_max_age_us(call, plan);
     bool is_fresh = kw_worker_now_us(worker) - registry->functions_us < max_age_us && (!pause || is_from_pause);
     is_known = is_known && registry->functions_us > worker->server->functions_changed_us + CHANGING_US;
     if (!max_age_us || (is_known && is_fresh)) return false;
@@ -536,8 +531,7 @@ void kw_script_registry_cancel(struct kw_session *session) {
 
 /* Stores the scripts that the service is missing, because it was restored from a backup or had no leader earlier. */
 static bool on_reported(void *ctx, const char *reply, size_t len) {
-    struct kw_script_query *query = ctx;
-    struct kw_worker *worker = query->worker;
+    struct kw_worker *worker = ctx;
     struct kw_scripts *scripts = scripts_of(worker);
     struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
     for (size_t left = kw_resp_take_array(&reader); left > 0; left--) {
@@ -553,7 +547,6 @@ static bool on_reported(void *ctx, const char *reply, size_t len) {
         }
         kw_str_deinit(&text);
     }
-    finish(query, NULL);
     return true;
 }
 
@@ -572,7 +565,8 @@ void kw_script_registry_tick(struct kw_worker *worker) {
         if (kw_scripts_touch(scripts_of(worker), script->name))
             argv[argc++] = (struct kw_arg){script->name, KW_SHA1_HEX};
     }
-    if (argc > 3 && kw_worker_leader(worker)) send_query(worker, QUERY_REPORT, "", argv, argc, REPORT_MS, on_reported);
+    if (argc > 3 && kw_worker_leader(worker))
+        kw_leader_query(worker->leader, argv, argc, REPORT_MS, on_reported, worker);
 }
 
 void kw_script_registry_init(struct kw_worker *worker) {
