@@ -28,16 +28,12 @@ enum { CONFLICTS_MAX = 16, CONFLICTS_WINDOW_MS = 10 * 1000 };
 /* ---- Addresses */
 
 /* With `bind 127.0.0.1 10.0.0.14`, this proxy registers a loopback address, which remote clients cannot use. */
-static const char *host_of(const struct kw_sentinel_client *client, const struct kw_sentinel_proxy *proxy) {
-    const char *host = proxy->host;
-    bool announced = client->sentinel->settings->sentinel.announce_host[0] != '\0';
-    return !host[0] || (proxy->self && !announced && kw_host_is_loopback(host)) ? client->local_host : host;
-}
-
 static struct kw_sentinel_address address_of(const struct kw_sentinel_client *client,
                                              const struct kw_sentinel_proxy *proxy, const unsigned ports[2]) {
-    return (struct kw_sentinel_address){host_of(client, proxy),
-                                        ports[client->tls] ? ports[client->tls] : ports[!client->tls]};
+    const char *host = proxy->host;
+    bool announced = client->sentinel->settings->sentinel.announce_host[0] != '\0';
+    if (!host[0] || (proxy->self && !announced && kw_host_is_loopback(host))) host = client->local_host;
+    return (struct kw_sentinel_address){host, ports[client->tls] ? ports[client->tls] : ports[!client->tls]};
 }
 
 struct kw_sentinel_address kw_sentinel_data_address(const struct kw_sentinel_client *client,
@@ -81,11 +77,6 @@ static void publish_switch(struct kw_sentinel_client *client, const struct kw_se
                                 old.port, next.host, next.port);
         }
     }
-}
-
-static void publish_move(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *from,
-                         const struct kw_sentinel_proxy *to) {
-    publish_switch(client, from, to, from->ready);
 }
 
 static void publish_new_peer(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *peer) {
@@ -154,7 +145,7 @@ static bool is_lost(const struct kw_sentinel *sentinel, const struct kw_sentinel
 static void update_own(struct kw_sentinel_client *client) {
     struct kw_sentinel_proxy before = *client->own;
     if (update(client->sentinel, client->own, client->placement, client->turn))
-        publish_move(client, &before, client->own);
+        publish_switch(client, &before, client->own, before.ready);
 }
 
 /*
@@ -174,7 +165,7 @@ static void apply_changes(const struct kw_sentinel *sentinel, struct kw_sentinel
         struct kw_sentinel_proxy told = client->own ? *client->own : before;
         if (client->own) update_own(client);
         if (kw_sentinel_subscription_count(client) == 0) continue;
-        if (moved && !client->own) publish_move(client, &before, &placement->proxy);
+        if (moved && !client->own) publish_switch(client, &before, &placement->proxy, before.ready);
         bool told_of_any = !(client->queried && client->shares) && !placement->moves_late;
         for (size_t i = 0; i < old_count && told_of_any; i++) {
             if (!(told.ready && is_same(&old[i], &told)) && is_lost(sentinel, &old[i]))
@@ -323,7 +314,7 @@ void kw_sentinel_placement_restore(struct kw_sentinel_client *client, const stru
     if (!shared) return;
     placement->proxy = *shared;
     if (update(client->sentinel, &placement->proxy, placement, 0) && !own)
-        publish_move(client, shared, &placement->proxy);
+        publish_switch(client, shared, &placement->proxy, shared->ready);
 }
 
 void kw_sentinel_placement_leave(struct kw_sentinel_client *client) {

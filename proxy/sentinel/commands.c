@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "base/digest.h"
 #include "base/glob.h"
+#include "base/resp/command_writer.h"
 #include "base/version.h"
 #include "base/warning.h"
 #include "proxy/core/server.h"
@@ -95,21 +96,16 @@ static void remove_topic(struct kw_args *list, struct kw_arg topic) {
 static void run_unsubscribe(struct call *call) {
     struct kw_sentinel_client *client = call->client;
     enum kw_sentinel_topic kind = topic_kind(call);
-    const struct kw_arg *topics = call->argv + 1;
-    size_t count = call->argc - 1;
     const char *command = kind == KW_SENTINEL_PATTERN ? "punsubscribe" : "unsubscribe";
-    struct kw_args all = {0};
-    if (count == 0) {
-        kw_args_add(&all, client->topics[kind].argv, client->topics[kind].argc);
-        topics = all.argv;
-        count = all.argc;
+    struct kw_args topics = {0};
+    kw_args_add(&topics, call->argv + 1, call->argc - 1);
+    if (call->argc == 1) kw_args_add(&topics, client->topics[kind].argv, client->topics[kind].argc);
+    if (topics.argc == 0) confirm(client, command, NULL);
+    for (size_t i = 0; i < topics.argc; i++) {
+        remove_topic(&client->topics[kind], topics.argv[i]);
+        confirm(client, command, &topics.argv[i]);
     }
-    if (count == 0) confirm(client, command, NULL);
-    for (size_t i = 0; i < count; i++) {
-        remove_topic(&client->topics[kind], topics[i]);
-        confirm(client, command, &topics[i]);
-    }
-    kw_args_deinit(&all);
+    kw_args_deinit(&topics);
 }
 
 void kw_sentinel_publish(struct kw_sentinel_client *client, const char *channel, const char *format, ...) {
@@ -239,9 +235,7 @@ static void run_ping(struct call *call) {
     if (call->argc > 2) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for 'ping' command");
     } else if (is_subscriber(call->client)) {
-        kw_str_resp_array(call->out, 2);
-        kw_str_resp_text(call->out, "pong");
-        kw_str_resp_bulk(call->out, text.data, text.len);
+        kw_resp_command(call->out, "pong %.*s", KW_ARG(text));
     } else if (call->argc == 2) {
         kw_str_resp_bulk(call->out, text.data, text.len);
     } else {
@@ -349,9 +343,7 @@ static void run_master_address(struct call *call) {
         return;
     }
     struct kw_sentinel_address address = kw_sentinel_data_address(call->client, master);
-    kw_str_resp_array(call->out, 2);
-    kw_str_resp_text(call->out, address.host);
-    kw_str_resp_count(call->out, address.port);
+    kw_resp_command(call->out, "%s %u", address.host, address.port); /* also an array of strings */
 }
 
 static void run_sentinels(struct call *call) {
@@ -385,8 +377,7 @@ static void run_myid(struct call *call) {
 }
 
 static void run_proxy(struct call *call) {
-    kw_sentinel_peers_describe_self(call->sentinel->peers, call->sentinel->proxies[0].ready, call->client->resp,
-                                    call->out);
+    kw_sentinel_peers_describe_self(call->sentinel, call->client->resp, call->out);
 }
 
 static void run_role(struct call *call) {
@@ -498,7 +489,7 @@ static const struct command *find_command(struct call *call) {
 /* The clients of a killed proxy query at once. A short wait is better than its address and the backoff that follows. */
 static bool can_answer(const struct kw_sentinel_client *client) {
     const struct kw_sentinel *sentinel = client->sentinel;
-    return sentinel->settled && !kw_sentinel_peers_are_in_doubt(sentinel->peers) && !kw_sentinel_awaits_drain(client);
+    return sentinel->settled && !kw_sentinel_peers_are_in_doubt(sentinel) && !kw_sentinel_awaits_drain(client);
 }
 
 bool kw_sentinel_run(struct kw_sentinel_client *client, const struct kw_arg *argv, size_t argc) {

@@ -104,8 +104,9 @@ static void on_end(struct kw_stream *stream, int err KW_UNUSED) {
     close_client(client_of(stream));
 }
 
-static void free_if_closed(struct kw_sentinel *sentinel) {
-    if (!sentinel->timer_closed || sentinel->client_count > 0) return;
+void kw_sentinel_free_if_closed(struct kw_sentinel *sentinel) {
+    if (!sentinel->timer_closed || sentinel->client_count > 0 || sentinel->reading_registry) return;
+    kw_free(sentinel->configured);
     kw_table_deinit(&sentinel->placements);
     kw_free(sentinel->proxies);
     kw_free(sentinel);
@@ -124,7 +125,7 @@ static void on_closed(struct kw_stream *stream) {
     kw_free(client->name);
     kw_free(client);
     sentinel->client_count--;
-    free_if_closed(sentinel);
+    kw_sentinel_free_if_closed(sentinel);
 }
 
 /* Writes the IP address, or "" if it is unknown. */
@@ -136,7 +137,7 @@ static void print_ip(struct sockaddr_storage address, char out[INET6_ADDRSTRLEN]
 static struct kw_sentinel_client *open_client(struct kw_sentinel *sentinel, int fd, bool tls) {
     static const struct kw_stream_ops ops = {
         .alloc = get_read_buffer, .on_read = on_read, .on_end = on_end, .on_closed = on_closed};
-    KW_ASSERT(sentinel->peers && fd >= 0);
+    KW_ASSERT(!sentinel->closed && fd >= 0);
     struct kw_sentinel_client *client = kw_calloc(1, sizeof(*client));
     char ip[INET6_ADDRSTRLEN];
     client->sentinel = sentinel;
@@ -176,24 +177,18 @@ size_t kw_sentinel_client_count(const struct kw_sentinel *sentinel) {
 void kw_sentinel_refresh(struct kw_sentinel *sentinel) {
     if (!sentinel || !sentinel->started_ms) return;
     size_t count;
-    struct kw_sentinel_proxy *proxies =
-        kw_sentinel_peers_list(sentinel->peers, kw_status_is_ready(sentinel->status), &count);
+    struct kw_sentinel_proxy *proxies = kw_sentinel_peers_list(sentinel, kw_status_is_ready(sentinel->status), &count);
     bool changed = kw_sentinel_set_proxies(sentinel, proxies, count);
-    sentinel->settled |=
-        kw_sentinel_peers_are_known(sentinel->peers) || kw_clock_ms() - sentinel->started_ms >= SETTLE_MS;
+    sentinel->settled |= kw_sentinel_peers_are_known(sentinel) || kw_clock_ms() - sentinel->started_ms >= SETTLE_MS;
     if (!changed && !sentinel->has_waiters) return;
     sentinel->has_waiters = false;
     struct kw_sentinel_client *client;
     LIST_FOREACH(client, &sentinel->clients, entry) run_client(client); /* also sends the events */
 }
 
-static void on_peers_changed(void *ctx) {
-    kw_sentinel_refresh(ctx);
-}
-
 static void on_timer(uv_timer_t *timer) {
     struct kw_sentinel *sentinel = timer->data;
-    kw_sentinel_peers_poll(sentinel->peers);
+    kw_sentinel_peers_poll(sentinel);
     kw_sentinel_refresh(sentinel);
 }
 
@@ -206,8 +201,8 @@ struct kw_sentinel *kw_sentinel_new(uv_loop_t *loop, struct kw_server *server, c
     sentinel->server = server;
     sentinel->settings = settings;
     sentinel->status = status;
-    sentinel->peers = kw_sentinel_peers_new(loop, server, settings, on_peers_changed, sentinel);
-    sentinel->proxies = kw_sentinel_peers_list(sentinel->peers, false, &sentinel->proxy_count);
+    kw_sentinel_peers_init(sentinel, loop);
+    sentinel->proxies = kw_sentinel_peers_list(sentinel, false, &sentinel->proxy_count);
     uv_timer_init(loop, &sentinel->timer);
     sentinel->timer.data = sentinel;
     return sentinel;
@@ -222,15 +217,16 @@ void kw_sentinel_start(struct kw_sentinel *sentinel) {
 static void on_timer_closed(uv_handle_t *timer) {
     struct kw_sentinel *sentinel = timer->data;
     sentinel->timer_closed = true;
-    free_if_closed(sentinel);
+    kw_sentinel_free_if_closed(sentinel);
 }
 
 void kw_sentinel_close(struct kw_sentinel *sentinel) {
     if (!sentinel) return;
     struct kw_sentinel_client *client;
     LIST_FOREACH(client, &sentinel->clients, entry) close_client(client);
-    kw_sentinel_peers_close(sentinel->peers);
-    sentinel->peers = NULL;
+    KW_ASSERT(!sentinel->closed);
+    sentinel->closed = true;
+    kw_proxy_check_deinit(&sentinel->check);
     uv_close((uv_handle_t *)&sentinel->timer, on_timer_closed);
 }
 
@@ -247,10 +243,6 @@ static const struct proxy_fields {
     const char *id, *host, *ports[2], *self, *ready;
 } own_fields = {"own-id", "own-host", {"own-port", "own-tls-port"}, "own-self", "own-ready"},
   shared_fields = {"shared-id", "shared-host", {"shared-port", "shared-tls-port"}, "shared-self", "shared-ready"};
-
-/* X(field, member of struct kw_sentinel_client) */
-#define FLAGS(X)                                                                                                       \
-    X("authenticated", authenticated) X("queried", queried) X("shares", shares) X("listed-peers", listed_peers)
 
 bool kw_sentinel_is_settled(const struct kw_sentinel *sentinel) {
     return !sentinel || sentinel->settled;
@@ -270,9 +262,10 @@ static void save(struct kw_sentinel_client *client, struct kw_args *record) {
     kw_record_put_number(record, "id", client->id);
     kw_record_put_text(record, "name", client->name);
     kw_record_put_flag(record, "resp3", client->resp == 3);
-#define X(field, member) kw_record_put_flag(record, field, client->member);
-    FLAGS(X)
-#undef X
+    kw_record_put_flag(record, "authenticated", client->authenticated);
+    kw_record_put_flag(record, "queried", client->queried);
+    kw_record_put_flag(record, "shares", client->shares);
+    kw_record_put_flag(record, "listed-peers", client->listed_peers);
     for (int kind = 0; kind < KW_SENTINEL_TOPIC_KINDS; kind++) {
         const struct kw_args *topics = &client->topics[kind];
         for (size_t i = 0; i < topics->argc; i++) kw_record_put(record, topic_fields[kind], topics->argv[i]);
@@ -332,9 +325,10 @@ void kw_sentinel_receive_client(struct kw_sentinel *sentinel, struct kw_channel_
     if (last_id > sentinel->last_client_id) sentinel->last_client_id = last_id;
     client->id = kw_record_number(record, "id");
     client->resp = kw_record_find(record, "resp3") ? 3 : 2;
-#define X(field, member) client->member = kw_record_find(record, field) != NULL;
-    FLAGS(X)
-#undef X
+    client->authenticated = kw_record_find(record, "authenticated") != NULL;
+    client->queried = kw_record_find(record, "queried") != NULL;
+    client->shares = kw_record_find(record, "shares") != NULL;
+    client->listed_peers = kw_record_find(record, "listed-peers") != NULL;
     if (name) client->name = kw_strndup(name->data, name->len);
     if (input) kw_str_append(&client->in, input->data, input->len);
     for (int kind = 0; kind < KW_SENTINEL_TOPIC_KINDS; kind++) {

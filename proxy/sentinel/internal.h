@@ -10,11 +10,25 @@
 #include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "base/table.h"
-#include "proxy/sentinel/peers.h"
+#include "cluster/proxies/proxies.h"
+#include "cluster/proxies/proxy_watch.h"
 #include "proxy/sentinel/sentinel.h"
 
 enum { KW_SENTINEL_READ_SIZE = 4096, KW_SENTINEL_TURN_COUNTERS = 4096 };
 enum kw_sentinel_topic { KW_SENTINEL_CHANNEL, KW_SENTINEL_PATTERN, KW_SENTINEL_TOPIC_KINDS };
+
+struct kw_sentinel_proxy {
+    char id[KW_PROXY_ID_LEN + 1];    /* `stable_id` in core/server.h */
+    char host[KW_SEED_HOST_MAX + 1]; /* for this proxy, "" stands for the address that the client connected to */
+    unsigned ports[2];               /* for commands: plaintext, then TLS; 0: none */
+    unsigned sentinel_ports[2];      /* likewise */
+    uint64_t closing_ms;             /* kw_drain_closing_ms(), on this process's clock */
+    bool self;
+    bool reachable;
+    bool ready;     /* reachable, and passes /readyz */
+    bool finishing; /* it is draining, and may still be running its clients' commands */
+    bool closing;   /* it is finishing, and is closing their connections or is about to */
+};
 
 struct kw_sentinel_client {
     struct kw_stream stream;
@@ -57,7 +71,6 @@ struct kw_sentinel {
     struct kw_server *server;           /* borrowed */
     const struct kw_settings *settings; /* borrowed */
     const struct kw_status *status;     /* borrowed */
-    struct kw_sentinel_peers *peers;    /* owned; NULL after closing */
     struct kw_sentinel_proxy *proxies;  /* owned; this proxy comes first */
     size_t proxy_count;
     struct kw_table placements; /* owned; by IP address */
@@ -68,9 +81,16 @@ struct kw_sentinel {
     uint64_t started_ms;                       /* monotonic; 0 until kw_sentinel_start() */
     bool settled;                              /* the peers are known, or the wait for them has timed out */
     bool has_waiters;                          /* a request waits for news about the peers, or is throttled */
-    bool timer_closed;
+    bool closed, timer_closed;
     uv_timer_t timer;
     char read_buffer[KW_SENTINEL_READ_SIZE];
+
+    /* peers.c */
+    struct kw_proxy_check check;
+    struct kw_sentinel_proxy self; /* `host` is how the list names this proxy, or "" */
+    char *configured;              /* owned; the value of sentinel-peers that was applied last */
+    uint64_t registry_due_ms;
+    bool reading_registry, has_list;
 };
 
 /* An address as one client must be told it. `host` is borrowed from the client or the proxy. */
@@ -84,6 +104,31 @@ static inline bool kw_sentinel_next_name(const char **cursor, struct kw_arg *nam
     name->data = kw_config_list_next(cursor, &name->len);
     return name->data != NULL;
 }
+
+/* Frees a closed Sentinel port, unless a callback is still pending. */
+void kw_sentinel_free_if_closed(struct kw_sentinel *sentinel);
+
+/* ---- peers.c, which calls kw_sentinel_refresh() whenever the list may have changed */
+
+void kw_sentinel_peers_init(struct kw_sentinel *sentinel, uv_loop_t *loop);
+
+/* Updates the list of peers and polls each of them. Call it several times per second. */
+void kw_sentinel_peers_poll(struct kw_sentinel *sentinel);
+
+/* Returns true once the list is known and every peer has replied or failed. */
+bool kw_sentinel_peers_are_known(const struct kw_sentinel *sentinel);
+
+/* Returns true between the loss of a peer's connection and the outcome of reconnecting. */
+bool kw_sentinel_peers_are_in_doubt(const struct kw_sentinel *sentinel);
+
+/*
+ * Returns this proxy, with the given readiness, followed by each peer that has ever replied. The caller frees the array
+ * with kw_free().
+ */
+struct kw_sentinel_proxy *kw_sentinel_peers_list(const struct kw_sentinel *sentinel, bool ready, size_t *count);
+
+/* Appends this proxy's reply to SENTINEL PROXY. */
+void kw_sentinel_peers_describe_self(const struct kw_sentinel *sentinel, int resp, struct kw_str *out);
 
 /* ---- choose_proxy.c */
 

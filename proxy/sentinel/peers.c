@@ -1,6 +1,8 @@
-/* Checks the Sentinel port of each proxy, including this one, which it recognizes by its run ID. */
-#include "proxy/sentinel/peers.h"
-
+/*
+ * Finds the other proxies and checks their health. Their Sentinel ports come from `sentinel-peers`, or else from the
+ * registry of the metadata service. Each is polled with SENTINEL PROXY, whose reply has its ports and readiness. That
+ * includes this proxy, which recognizes itself by its run ID.
+ */
 #include <stdio.h>
 #include <string.h>
 
@@ -14,6 +16,7 @@
 #include "proxy/core/server.h"
 #include "proxy/drain/drain.h"
 #include "proxy/meta/sync.h"
+#include "proxy/sentinel/internal.h"
 
 enum { REGISTRY_MS = 1000 };
 
@@ -31,26 +34,14 @@ struct peer {
     bool tried;                      /* it has replied or failed at least once */
 };
 
-struct kw_sentinel_peers {
-    struct kw_proxy_check check;
-    struct kw_server *server;           /* borrowed */
-    const struct kw_settings *settings; /* borrowed */
-    struct kw_sentinel_proxy self;      /* `host` is how the list names this proxy, or "" */
-    char *configured;                   /* owned; the value of sentinel-peers that was applied last */
-    uint64_t registry_due_ms;
-    bool reading_registry, has_list, closed;
-    void (*on_change)(void *ctx);
-    void *ctx;
-};
-
 /* ---- One peer */
 
 static struct peer *peer_of(struct kw_checked_proxy *checked) {
     return KW_CONTAINER_OF(checked, struct peer, checked);
 }
 
-static struct kw_sentinel_peers *owner_of(const struct peer *peer) {
-    return KW_CONTAINER_OF(peer->checked.check, struct kw_sentinel_peers, check);
+static struct kw_sentinel *owner_of(const struct peer *peer) {
+    return KW_CONTAINER_OF(peer->checked.check, struct kw_sentinel, check);
 }
 
 static void on_failure(struct kw_checked_proxy *checked, const char *why, bool was_up KW_UNUSED, bool is_down) {
@@ -65,7 +56,7 @@ static void on_failure(struct kw_checked_proxy *checked, const char *why, bool w
     }
     peer->tried = true;
     peer->proxy.reachable = peer->proxy.ready = false;
-    owner_of(peer)->on_change(owner_of(peer)->ctx);
+    kw_sentinel_refresh(owner_of(peer));
 }
 
 static unsigned port_in(const redisReply *map, const char *field) {
@@ -112,43 +103,43 @@ static bool on_polled(struct kw_checked_proxy *checked, const redisReply *reply)
             memcpy(owner_of(peer)->self.host, proxy.host, sizeof(proxy.host));
     }
     peer->tried = true;
-    owner_of(peer)->on_change(owner_of(peer)->ctx);
+    kw_sentinel_refresh(owner_of(peer));
     return valid || kw_redis_is_error(reply, "NOAUTH");
 }
 
 /* ---- The list */
 
-static void add_to_list(struct kw_sentinel_peers *peers, const char *host, unsigned port) {
-    kw_proxy_check_add(&peers->check, host, port, (unsigned)peers->settings->sentinel.down_after_ms);
+static void add_to_list(struct kw_sentinel *sentinel, const char *host, unsigned port) {
+    kw_proxy_check_add(&sentinel->check, host, port, (unsigned)sentinel->settings->sentinel.down_after_ms);
 }
 
 /* Removes the peers that are no longer listed. With `keep_reachable`, those that still respond stay. */
-static void end_list(struct kw_sentinel_peers *peers, bool keep_reachable) {
+static void end_list(struct kw_sentinel *sentinel, bool keep_reachable) {
     struct kw_checked_proxy *checked;
-    TAILQ_FOREACH(checked, &peers->check.list, entry)
+    TAILQ_FOREACH(checked, &sentinel->check.list, entry)
     checked->listed |= keep_reachable && peer_of(checked)->proxy.reachable;
-    kw_proxy_check_end_list(&peers->check);
-    peers->has_list = true;
-    peers->on_change(peers->ctx);
+    kw_proxy_check_end_list(&sentinel->check);
+    sentinel->has_list = true;
+    kw_sentinel_refresh(sentinel);
 }
 
-static void apply_configured(struct kw_sentinel_peers *peers) {
-    const char *text = peers->settings->sentinel.peers;
-    if (peers->configured && strcmp(peers->configured, text) == 0) return;
-    kw_free(peers->configured);
-    peers->configured = kw_strdup(text);
-    if (!text[0] && peers->server->meta_sync) return;
+static void apply_configured(struct kw_sentinel *sentinel) {
+    const char *text = sentinel->settings->sentinel.peers;
+    if (sentinel->configured && strcmp(sentinel->configured, text) == 0) return;
+    kw_free(sentinel->configured);
+    sentinel->configured = kw_strdup(text);
+    if (!text[0] && sentinel->server->meta_sync) return;
     struct kw_proxies parsed;
     int err = kw_proxies_parse(&parsed, text);
     KW_ASSERT(err == 0); /* validated when it was set */
-    kw_proxy_check_begin_list(&peers->check);
-    for (unsigned i = 0; i < parsed.count; i++) add_to_list(peers, parsed.list[i].host, parsed.list[i].port);
+    kw_proxy_check_begin_list(&sentinel->check);
+    for (unsigned i = 0; i < parsed.count; i++) add_to_list(sentinel, parsed.list[i].host, parsed.list[i].port);
     kw_proxies_deinit(&parsed);
-    end_list(peers, false);
+    end_list(sentinel, false);
 }
 
 /* Reads one entry of KEYWAY PROXIES, and adds the proxy if it has a Sentinel port. */
-static void add_registered(struct kw_sentinel_peers *peers, struct kw_resp_reader *reader) {
+static void add_registered(struct kw_sentinel *sentinel, struct kw_resp_reader *reader) {
     struct kw_arg address = {"", 0};
     long long port = 0;
     for (size_t pairs = kw_resp_take_array(reader) / 2; pairs > 0; pairs--) {
@@ -162,86 +153,75 @@ static void add_registered(struct kw_sentinel_peers *peers, struct kw_resp_reade
     }
     struct kw_seed seed;
     if (port > 0 && port <= UINT16_MAX && kw_seed_parse(address.data, address.len, &seed))
-        add_to_list(peers, seed.host, (unsigned)port);
-}
-
-static void peers_free(struct kw_sentinel_peers *peers) {
-    kw_free(peers->configured);
-    kw_free(peers);
+        add_to_list(sentinel, seed.host, (unsigned)port);
 }
 
 /* While the service is unavailable, the last list stays in use. */
 static void on_registry(void *ctx, int err, const char *reply, size_t len) {
-    struct kw_sentinel_peers *peers = ctx;
-    peers->reading_registry = false;
-    if (peers->closed) {
-        peers_free(peers);
+    struct kw_sentinel *sentinel = ctx;
+    sentinel->reading_registry = false;
+    if (sentinel->closed) {
+        kw_sentinel_free_if_closed(sentinel);
         return;
     }
-    if (err || reply[0] != '*' || peers->configured[0]) return;
+    if (err || reply[0] != '*' || sentinel->configured[0]) return;
     struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
-    kw_proxy_check_begin_list(&peers->check);
-    for (size_t left = kw_resp_take_array(&reader); left > 0; left--) add_registered(peers, &reader);
-    end_list(peers, true);
+    kw_proxy_check_begin_list(&sentinel->check);
+    for (size_t left = kw_resp_take_array(&reader); left > 0; left--) add_registered(sentinel, &reader);
+    end_list(sentinel, true);
 }
 
-static void read_registry(struct kw_sentinel_peers *peers) {
-    struct kw_meta_sync *sync = peers->server->meta_sync;
-    if (!sync || peers->configured[0] || peers->reading_registry || kw_clock_ms() < peers->registry_due_ms) return;
-    peers->registry_due_ms = kw_clock_ms() + REGISTRY_MS;
-    peers->reading_registry =
-        kw_meta_client_command(kw_meta_sync_client(sync), on_registry, peers, "KEYWAY PROXIES") == 0;
+static void read_registry(struct kw_sentinel *sentinel) {
+    struct kw_meta_sync *sync = sentinel->server->meta_sync;
+    if (!sync || sentinel->configured[0] || sentinel->reading_registry || kw_clock_ms() < sentinel->registry_due_ms)
+        return;
+    sentinel->registry_due_ms = kw_clock_ms() + REGISTRY_MS;
+    sentinel->reading_registry =
+        kw_meta_client_command(kw_meta_sync_client(sync), on_registry, sentinel, "KEYWAY PROXIES") == 0;
 }
 
 /* ---- Public functions */
 
-struct kw_sentinel_peers *kw_sentinel_peers_new(uv_loop_t *loop, struct kw_server *server,
-                                                const struct kw_settings *settings, void (*on_change)(void *ctx),
-                                                void *ctx) {
+void kw_sentinel_peers_init(struct kw_sentinel *sentinel, uv_loop_t *loop) {
     static const struct kw_proxy_check_ops ops = {sizeof(struct peer), KW_TLS_SENTINELS, {"SENTINEL", "PROXY"}, NULL,
                                                   on_polled,           on_failure};
-    struct kw_sentinel_peers *peers = kw_calloc(1, sizeof(*peers));
-    kw_proxy_check_init(&peers->check, loop, &ops, settings->sentinel.username);
-    peers->server = server;
-    peers->settings = settings;
-    peers->on_change = on_change;
-    peers->ctx = ctx;
-    peers->self = (struct kw_sentinel_proxy){
+    const struct kw_settings *settings = sentinel->settings;
+    kw_proxy_check_init(&sentinel->check, loop, &ops, settings->sentinel.username);
+    sentinel->self = (struct kw_sentinel_proxy){
         .ports = {(unsigned)settings->port, (unsigned)settings->tls.port},
         .sentinel_ports = {(unsigned)settings->sentinel.port, (unsigned)settings->sentinel.tls_port},
         .self = true,
         .reachable = true,
     };
-    snprintf(peers->self.id, sizeof(peers->self.id), "%s", server->info.stable_id);
-    snprintf(peers->self.host, sizeof(peers->self.host), "%s", settings->sentinel.announce_host);
-    return peers;
+    snprintf(sentinel->self.id, sizeof(sentinel->self.id), "%s", sentinel->server->info.stable_id);
+    snprintf(sentinel->self.host, sizeof(sentinel->self.host), "%s", settings->sentinel.announce_host);
 }
 
-void kw_sentinel_peers_poll(struct kw_sentinel_peers *peers) {
-    kw_proxy_check_set_password(&peers->check, peers->settings->sentinel.password);
-    apply_configured(peers);
-    read_registry(peers);
-    kw_proxy_check_poll(&peers->check);
+void kw_sentinel_peers_poll(struct kw_sentinel *sentinel) {
+    kw_proxy_check_set_password(&sentinel->check, sentinel->settings->sentinel.password);
+    apply_configured(sentinel);
+    read_registry(sentinel);
+    kw_proxy_check_poll(&sentinel->check);
 }
 
-bool kw_sentinel_peers_are_known(const struct kw_sentinel_peers *peers) {
+bool kw_sentinel_peers_are_known(const struct kw_sentinel *sentinel) {
     struct kw_checked_proxy *checked;
-    TAILQ_FOREACH(checked, &peers->check.list, entry) {
+    TAILQ_FOREACH(checked, &sentinel->check.list, entry) {
         if (!peer_of(checked)->tried) return false;
     }
-    return peers->has_list;
+    return sentinel->has_list;
 }
 
-bool kw_sentinel_peers_are_in_doubt(const struct kw_sentinel_peers *peers) {
+bool kw_sentinel_peers_are_in_doubt(const struct kw_sentinel *sentinel) {
     struct kw_checked_proxy *checked;
-    TAILQ_FOREACH(checked, &peers->check.list, entry) {
+    TAILQ_FOREACH(checked, &sentinel->check.list, entry) {
         if (peer_of(checked)->reconnecting) return true;
     }
     return false;
 }
 
-static uint64_t closing_ms(const struct kw_sentinel_peers *peers) {
-    return peers->server->drain ? kw_drain_closing_ms(peers->server->drain) : 0;
+static uint64_t closing_ms(const struct kw_sentinel *sentinel) {
+    return sentinel->server->drain ? kw_drain_closing_ms(sentinel->server->drain) : 0;
 }
 
 /* A proxy that shuts down closes its Sentinel port first, so it may be unreachable while it is closing. */
@@ -251,16 +231,16 @@ static void set_drain_state(struct kw_sentinel_proxy *proxy, uint64_t now_ms) {
     proxy->finishing = proxy->closing || (pending && proxy->reachable);
 }
 
-struct kw_sentinel_proxy *kw_sentinel_peers_list(const struct kw_sentinel_peers *peers, bool ready, size_t *count) {
+struct kw_sentinel_proxy *kw_sentinel_peers_list(const struct kw_sentinel *sentinel, bool ready, size_t *count) {
     struct kw_checked_proxy *checked;
     size_t capacity = 1;
-    TAILQ_FOREACH(checked, &peers->check.list, entry) capacity++;
+    TAILQ_FOREACH(checked, &sentinel->check.list, entry) capacity++;
     struct kw_sentinel_proxy *list = kw_calloc(capacity, sizeof(*list));
-    list[0] = peers->self;
+    list[0] = sentinel->self;
     list[0].ready = ready;
-    list[0].closing_ms = closing_ms(peers);
+    list[0].closing_ms = closing_ms(sentinel);
     *count = 1;
-    TAILQ_FOREACH(checked, &peers->check.list, entry) {
+    TAILQ_FOREACH(checked, &sentinel->check.list, entry) {
         const struct peer *peer = peer_of(checked);
         if (peer->proxy.id[0] && !peer->proxy.self) list[(*count)++] = peer->proxy;
     }
@@ -268,22 +248,15 @@ struct kw_sentinel_proxy *kw_sentinel_peers_list(const struct kw_sentinel_peers 
     return list;
 }
 
-void kw_sentinel_peers_describe_self(const struct kw_sentinel_peers *peers, bool ready, int resp, struct kw_str *out) {
-    kw_str_resp_map(out, resp, closing_ms(peers) ? 8 : 7);
-    kw_str_resp_named_text(out, "id", peers->self.id);
-    kw_str_resp_named_text(out, "ready", ready ? "yes" : "no");
-    kw_str_resp_named_text(out, "announce-host", peers->settings->sentinel.announce_host);
+void kw_sentinel_peers_describe_self(const struct kw_sentinel *sentinel, int resp, struct kw_str *out) {
+    kw_str_resp_map(out, resp, closing_ms(sentinel) ? 8 : 7);
+    kw_str_resp_named_text(out, "id", sentinel->self.id);
+    kw_str_resp_named_text(out, "ready", sentinel->proxies[0].ready ? "yes" : "no");
+    kw_str_resp_named_text(out, "announce-host", sentinel->settings->sentinel.announce_host);
     for (int tls = 0; tls < 2; tls++) {
-        kw_str_resp_named_int(out, port_fields[tls], peers->self.ports[tls]);
-        kw_str_resp_named_int(out, sentinel_port_fields[tls], peers->self.sentinel_ports[tls]);
+        kw_str_resp_named_int(out, port_fields[tls], sentinel->self.ports[tls]);
+        kw_str_resp_named_int(out, sentinel_port_fields[tls], sentinel->self.sentinel_ports[tls]);
     }
-    if (closing_ms(peers))
-        kw_str_resp_named_int(out, "closes-in-ms", (long long)closing_ms(peers) - (long long)kw_clock_ms());
-}
-
-void kw_sentinel_peers_close(struct kw_sentinel_peers *peers) {
-    KW_ASSERT(!peers->closed);
-    kw_proxy_check_deinit(&peers->check);
-    peers->closed = true;
-    if (!peers->reading_registry) peers_free(peers);
+    if (closing_ms(sentinel))
+        kw_str_resp_named_int(out, "closes-in-ms", (long long)closing_ms(sentinel) - (long long)kw_clock_ms());
 }

@@ -3,7 +3,7 @@
  * Sentinel-aware clients then find a proxy, and leave a failed one, without a load balancer.
  *
  * Any proxy can serve any client, so the proxies need not agree and there are no elections. Each checks the others
- * (peers.h) and assigns its own clients (choose_proxy.c). Main thread only, so the request path is not involved.
+ * (peers.c) and assigns its own clients (choose_proxy.c). Main thread only, so the request path is not involved.
  */
 #pragma once
 
