@@ -34,9 +34,8 @@ static void advance(struct kw_arg *text, size_t len) {
 }
 
 static bool skip(struct kw_arg *text, const char *prefix) {
-    size_t len = strlen(prefix);
-    if (text->len < len || memcmp(text->data, prefix, len) != 0) return false;
-    advance(text, len);
+    if (!kw_starts_with(text->data, text->len, prefix)) return false;
+    advance(text, strlen(prefix));
     return true;
 }
 
@@ -65,10 +64,6 @@ bool kw_notify_take_counted(struct kw_arg *text, struct kw_arg *out) {
     *out = (struct kw_arg){text->data, (size_t)len};
     advance(text, out->len);
     return true;
-}
-
-static bool names_are_mapped(unsigned databases) {
-    return databases > 1 || kw_namespace_number(0);
 }
 
 /* ---- From the client's subscription to the worker's */
@@ -112,7 +107,7 @@ static void route_event(enum kw_topic_kind kind, const struct kw_arg *rest, stru
         size_t len = strlen(aliases[i].event);
         bool pattern = kind == KW_TOPIC_PATTERN;
         if (pattern ? kw_glob_match(rest->data, rest->len, aliases[i].event, len, false)
-                    : rest->len == len && memcmp(rest->data, aliases[i].event, len) == 0) {
+                    : kw_arg_equals(*rest, aliases[i].event)) {
             kw_str_append_text(out, pattern ? "*" : aliases[i].on_node);
             return;
         }
@@ -147,17 +142,17 @@ static void route_database(const struct kw_notify_format *format, unsigned datab
 enum kw_notify_route kw_notify_route(unsigned databases, enum kw_topic_kind kind, const struct kw_arg *name,
                                      struct kw_str *out) {
     struct kw_arg rest = *name;
-    if (kind == KW_TOPIC_CHANNEL && skip(&rest, KW_EVENTS_CHANNEL) && rest.len == 0) {
+    if (kind == KW_TOPIC_CHANNEL && kw_arg_equals(*name, KW_EVENTS_CHANNEL)) {
         /* A client's UNSUBSCRIBE must not end the worker's own subscription to the markers. */
         kw_str_append_text(out, KW_EVENTS_CHANNEL ":reserved");
         return KW_NOTIFY_RENAMED;
     }
-    if (!names_are_mapped(databases) || !kw_notify_may_match(kind, name)) return KW_NOTIFY_SAME;
+    bool names_are_mapped = databases > 1 || kw_namespace_number(0);
+    if (!names_are_mapped || !kw_notify_may_match(kind, name)) return KW_NOTIFY_SAME;
     size_t literal = literal_length(kind, name);
     if (literal + 1 == name->len && name->data[literal] == '*' && !memchr(name->data, '@', literal)) {
         return KW_NOTIFY_SAME; /* such as `*` or `__key*`, which match the stored names as well */
     }
-    rest = *name;
     const struct kw_notify_format *format = take_format(&rest);
     if (!format) {
         kw_str_append_text(out, "__*key*@0__:*");
@@ -226,10 +221,7 @@ static void put_layout(const struct kw_notification *notification, const char *l
         struct kw_arg text = {layout, 1};
         if (*layout == 'K' || *layout == 'L') text = *key;
         if (*layout == 'S') text = notification->subkeys;
-        if (*layout == 'E') text = notification->event;
-        if (*layout == 'E' && notification->alias[0]) {
-            text = (struct kw_arg){notification->alias, strlen(notification->alias)};
-        }
+        if (*layout == 'E') text = notification->alias[0] ? kw_arg_of(notification->alias) : notification->event;
         if (*layout == 'L') kw_str_printf(out, "%zu:", key->len);
         kw_str_append(out, text.data, text.len);
     }

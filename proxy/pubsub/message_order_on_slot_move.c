@@ -15,6 +15,7 @@
  */
 #include "base/alloc.h"
 #include "base/hash.h"
+#include "base/random.h"
 #include "cluster/migration/slot_set.h"
 #include "lua/scripts/event_markers.h"
 #include "proxy/core/request.h"
@@ -29,12 +30,6 @@ enum {
     RESEND_US = 100 * 1000, /* of a barrier's marker, which reveals a node that has stopped */
     MERGE_US = 250 * 1000,  /* slots that move within this time share a barrier */
 };
-
-/* Returns an odd ID, or 0 on failure. */
-static uint64_t new_marker(void) {
-    uint64_t id;
-    return uv_random(NULL, NULL, &id, sizeof(id), 0, NULL) ? 0 : id | 1;
-}
 
 /* Returns false if the node is unreachable. */
 static bool publish_marker(struct kw_node *node, uint64_t id) {
@@ -84,7 +79,7 @@ static void request_marker(struct kw_pubsub *pubsub, struct kw_bus_barrier *barr
     uint64_t now_us = kw_worker_now_us(pubsub->worker);
     if (!barrier->feed && (barrier->feed = kw_feed_get(pubsub, barrier->to))) kw_feed_use(barrier->feed, 1);
     if (!barrier->feed || !kw_feed_watch_markers(barrier->feed) || now_us - barrier->sent_us < RESEND_US) return;
-    if (!barrier->marker) barrier->marker = new_marker();
+    if (!barrier->marker) barrier->marker = kw_random_u64() | 1;
     if (publish_marker(barrier->from, barrier->marker)) barrier->sent_us = now_us;
 }
 
@@ -120,12 +115,8 @@ void kw_home_deinit(struct kw_pubsub *pubsub) {
 
 /* Returns the lane's next topic after `previous`, or its first one after NULL. */
 static struct kw_topic *next_topic(const struct kw_pubsub *pubsub, unsigned index, struct kw_topic *previous) {
-    struct kw_table_node *node = previous ? &previous->node : NULL;
-    for (int kind = previous ? (int)previous->kind : KW_TOPIC_CHANNEL; kind <= KW_TOPIC_PATTERN; kind++) {
-        while ((node = kw_table_next(&pubsub->topics[kind], node))) {
-            struct kw_topic *topic = KW_CONTAINER_OF(node, struct kw_topic, node);
-            if (topic->lanes.first <= index && index < topic->lanes.end) return topic;
-        }
+    for (struct kw_topic *topic = previous; (topic = kw_topic_next(pubsub, topic)) && topic->kind != KW_TOPIC_SHARD;) {
+        if (topic->lanes.first <= index && index < topic->lanes.end) return topic;
     }
     return NULL;
 }
@@ -155,8 +146,8 @@ static void send_marker(struct kw_lane *lane, uint64_t now_us) {
     struct kw_home_move *move = &lane->move;
     bool is_watching = kw_feed_watch_markers(lane->home);
     if (!kw_feed_watch_markers(move->to) || !is_watching) return;
-    uint64_t id = new_marker();
-    if (!id || !publish_marker(kw_feed_node(move->to), id)) return;
+    uint64_t id = kw_random_u64() | 1; /* its echo has the even ID before it */
+    if (!publish_marker(kw_feed_node(move->to), id)) return;
     *move = (struct kw_home_move){.to = move->to, .marker = id, .marker_us = now_us, .alive_us = move->alive_us};
 }
 

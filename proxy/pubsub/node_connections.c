@@ -341,23 +341,21 @@ static bool handle_push(struct kw_feed *feed, const char *head, size_t len, cons
     return true;
 }
 
+static bool handle_copy(struct kw_feed *feed, const struct kw_outq *frame, size_t len) {
+    char *copy = kw_malloc(len);
+    bool is_handled = handle_push(feed, copy, kw_outq_peek(frame, copy, len), frame);
+    kw_free(copy);
+    return is_handled;
+}
+
 /* Parses only the names at the start of the push. The payload may be large and is not read. */
 static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     struct kw_feed *feed = link->owner_ref;
     if (frame->head->len == frame->bytes || frame->head->len >= HEAD_MAX) {
         if (handle_push(feed, frame->head->chunk->data + frame->head->off, frame->head->len, frame)) return;
     }
-    size_t len = frame->bytes < HEAD_MAX ? frame->bytes : HEAD_MAX;
-    char *copy = kw_malloc(len);
-    kw_outq_peek(frame, copy, len);
-    bool known = handle_push(feed, copy, len, frame);
-    if (!known && len < frame->bytes) {
-        /* The name exceeds HEAD_MAX, so copy the entire push. */
-        copy = kw_realloc(copy, frame->bytes);
-        kw_outq_peek(frame, copy, frame->bytes);
-        handle_push(feed, copy, frame->bytes, frame);
-    }
-    kw_free(copy);
+    /* A large push is copied entirely only if its names exceed HEAD_MAX. */
+    if (frame->bytes <= HEAD_MAX || !handle_copy(feed, frame, HEAD_MAX)) (void)handle_copy(feed, frame, frame->bytes);
 }
 
 /* Records the slot's new owner when a shard channel is rejected with "-MOVED 3999 127.0.0.1:6381". */
@@ -410,10 +408,7 @@ static void on_lost(struct kw_link *link) {
     feed->broken = true;
     kw_home_on_feed_lost(pubsub, feed);
     while (!STAILQ_EMPTY(&feed->ops)) op_free(pop(feed));
-    for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
-        for (struct kw_table_node *node = NULL; (node = kw_table_next(&pubsub->topics[kind], node));)
-            kw_topic_source_lost(KW_CONTAINER_OF(node, struct kw_topic, node), feed);
-    }
+    for (struct kw_topic *topic = NULL; (topic = kw_topic_next(pubsub, topic));) kw_topic_source_lost(topic, feed);
     pubsub->needs_placement = true;
     link->owner = NULL;
     kw_event_filter_deinit(&feed->filter);

@@ -50,17 +50,14 @@ static int slot_of(const struct kw_worker *worker, enum kw_count_kind kind, stru
     return kw_pubsub_slot(worker, kind == KW_COUNT_SHARD ? KW_TOPIC_SHARD : KW_TOPIC_CHANNEL, channel);
 }
 
-static struct kw_node *node_of(struct kw_worker *worker, enum kw_count_kind kind, struct kw_arg channel) {
-    int slot = slot_of(worker, kind, channel);
-    return slot >= 0 ? kw_worker_owner(worker, (unsigned)slot) : NULL;
-}
-
 static void add_pubsub_counts(struct query *query, const struct kw_arg *argv, size_t argc) {
     const struct kw_link *link = query->link;
     enum kw_count_kind kind = kw_arg_is(&argv[1], "shardnumsub") ? KW_COUNT_SHARD : KW_COUNT_CHANNEL;
     if (kw_arg_is(&argv[1], "numpat")) add_count(query, KW_COUNT_PATTERNS, kw_arg_of(""), 0);
     for (size_t i = 2; i < argc; i++) {
-        if (node_of(link->worker, kind, argv[i]) == link->node) add_count(query, kind, argv[i], 2 * (argc - 1 - i));
+        int slot = slot_of(link->worker, kind, argv[i]);
+        if (slot >= 0 && kw_worker_owner(link->worker, (unsigned)slot) == link->node)
+            add_count(query, kind, argv[i], 2 * (argc - 1 - i));
     }
 }
 

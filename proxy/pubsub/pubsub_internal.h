@@ -85,11 +85,10 @@ struct kw_subscribe_wait {
  * publishes next. This may outlive the client.
  */
 struct kw_unsubscribing {
-    struct kw_session *session; /* borrowed; NULL after a disconnect */
-    /* Borrowed from the session's queue. NULL unless the reply has been deferred. */
-    struct kw_request *req;
-    unsigned pending;   /* node commands that await a reply */
-    kw_thread_fn *done; /* only for kw_pubsub_close(), like the next two */
+    struct kw_session *session; /* borrowed; NULL unless a connected client waits for the reply */
+    struct kw_request *req;     /* borrowed from its queue; already has the reply */
+    unsigned pending;           /* node commands that await a reply */
+    kw_thread_fn *done;         /* only for kw_pubsub_close(), like the next two */
     struct kw_worker *worker;
     void *ctx;
 };
@@ -146,6 +145,8 @@ struct kw_pubsub {
 /* ---- resubscribe_on_nodes.c */
 struct kw_topic *kw_topic_find(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const void *name, size_t len);
 struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const char *name, size_t len);
+/* Returns the topic after `previous`, or the first one after NULL, in the order of their kinds. Ends with NULL. */
+struct kw_topic *kw_topic_next(const struct kw_pubsub *pubsub, const struct kw_topic *previous);
 /* Call after the last member has left. */
 void kw_topic_free(struct kw_topic *topic);
 /* Subscribes and unsubscribes on nodes to match the current topology. */
@@ -230,6 +231,8 @@ struct kw_outq *kw_cut_route(const struct kw_cut *cut, struct kw_session *sessio
 void kw_cut_leave(struct kw_subscriber *sub);
 
 /* ---- subscribe_and_deliver.c */
+/* Iterates over a client's memberships like kw_topic_next(), without their companions. */
+struct kw_membership *kw_member_next(const struct kw_session *session, const struct kw_membership *previous);
 /* Delivers a message to all subscribers. `frame` is a RESP3 push, or NULL to close them for lack of memory. */
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame);
 /* Appends the frame from offset `skip` on. Large pieces are shared. Returns 0 or KW_ENOMEM. */

@@ -28,28 +28,21 @@ struct kw_cut *kw_cut_new(struct kw_worker *worker, enum kw_cut_side side, uint6
     return cut;
 }
 
-/* Returns true if `test` holds for all of the subscriber's memberships. Calls it for each in any case. */
-static bool all_members(struct kw_subscriber *sub, bool (*test)(struct kw_membership *member, void *ctx), void *ctx) {
+/* Returns true if `test` holds for all memberships of the cut's sessions. Calls it for each in any case. */
+static bool all_members(struct kw_cut *cut, bool (*test)(struct kw_membership *member, void *ctx), void *ctx) {
     bool all = true;
-    for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
-        for (struct kw_table_node *node = NULL; (node = kw_table_next(&sub->tables[kind], node));) {
-            struct kw_membership *member = KW_CONTAINER_OF(node, struct kw_membership, node);
-            for (; member; member = member->companion) all &= test(member, ctx);
+    for (struct kw_session *session = NULL; (session = kw_cut_next(cut, session));) {
+        for (struct kw_membership *member = NULL; (member = kw_member_next(session, member));) {
+            for (struct kw_membership *part = member; part; part = part->companion) all &= test(part, ctx);
         }
     }
     return all;
 }
 
-static bool all_members_of_cut(struct kw_cut *cut, bool (*test)(struct kw_membership *member, void *ctx), void *ctx) {
-    bool all = true;
-    for (struct kw_subscriber *sub = LIST_FIRST(&cut->subscribers); sub; sub = LIST_NEXT(sub, cut_entry))
-        all &= all_members(sub, test, ctx);
-    return all;
-}
-
-static bool assign(struct kw_membership *member, void *cut) {
-    member->cut = cut;
-    return true;
+static void assign(const struct kw_session *session, struct kw_cut *cut) {
+    for (struct kw_membership *member = NULL; (member = kw_member_next(session, member));) {
+        for (struct kw_membership *part = member; part; part = part->companion) part->cut = cut;
+    }
 }
 
 void kw_cut_add(struct kw_cut *cut, struct kw_session *session) {
@@ -57,7 +50,7 @@ void kw_cut_add(struct kw_cut *cut, struct kw_session *session) {
     KW_ASSERT(!sub->cut_session);
     sub->cut_session = session;
     LIST_INSERT_HEAD(&cut->subscribers, sub, cut_entry);
-    all_members(sub, assign, cut);
+    assign(session, cut);
 }
 
 bool kw_cut_includes(const struct kw_session *session) {
@@ -66,9 +59,9 @@ bool kw_cut_includes(const struct kw_session *session) {
 
 void kw_cut_leave(struct kw_subscriber *sub) {
     if (!sub->cut_session) return;
+    assign(sub->cut_session, NULL);
     sub->cut_session = NULL;
     LIST_REMOVE(sub, cut_entry);
-    all_members(sub, assign, NULL);
 }
 
 void kw_cut_free(struct kw_cut *cut) {
@@ -95,7 +88,7 @@ static bool prepare_member(struct kw_membership *member, void *ctx KW_UNUSED) {
 }
 
 bool kw_cut_prepare(struct kw_cut *cut) {
-    return all_members_of_cut(cut, prepare_member, NULL);
+    return all_members(cut, prepare_member, NULL);
 }
 
 /* Returns false if the membership gets messages from this node. */
@@ -110,7 +103,7 @@ static bool avoids_node(struct kw_membership *member, void *node) {
 void kw_cut_publish(struct kw_cut *cut) {
     KW_ASSERT(cut->side == KW_CUT_RECEIVER);
     for (struct kw_node *node = cut->pubsub->worker->nodes; node; node = node->next) {
-        if (all_members_of_cut(cut, avoids_node, node)) continue;
+        if (all_members(cut, avoids_node, node)) continue;
         struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
         if (!link) continue; /* the sender times out */
         kw_link_send_command(link, NULL, "PUBLISH %s %s%llu", KW_EVENTS_CHANNEL, KW_CUT_MARKER,
@@ -149,7 +142,7 @@ static bool is_member_cut(struct kw_membership *member, void *cut) {
 }
 
 bool kw_cut_is_complete(struct kw_cut *cut) {
-    return LIST_EMPTY(&cut->subscribers) || (kw_cut_has_begun(cut) && all_members_of_cut(cut, is_member_cut, cut));
+    return LIST_EMPTY(&cut->subscribers) || (kw_cut_has_begun(cut) && all_members(cut, is_member_cut, cut));
 }
 
 struct kw_outq *kw_cut_route(const struct kw_cut *cut, struct kw_session *session) {

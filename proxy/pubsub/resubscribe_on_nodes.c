@@ -33,6 +33,13 @@ struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind,
     return topic;
 }
 
+struct kw_topic *kw_topic_next(const struct kw_pubsub *pubsub, const struct kw_topic *previous) {
+    enum kw_topic_kind kind = previous ? previous->kind : KW_TOPIC_CHANNEL;
+    struct kw_table_node *node = kw_table_next(&pubsub->topics[kind], previous ? &previous->node : NULL);
+    while (!node && ++kind < KW_TOPIC_KINDS) node = kw_table_next(&pubsub->topics[kind], NULL);
+    return node ? KW_CONTAINER_OF(node, struct kw_topic, node) : NULL;
+}
+
 static void drop_source(struct kw_topic *topic, unsigned at, bool unsubscribe) {
     KW_ASSERT(at < topic->source_count);
     struct kw_feed *feed = topic->sources[at].feed;
@@ -187,12 +194,7 @@ void kw_topic_place(struct kw_topic *topic) {
 
 void kw_topic_place_all(struct kw_pubsub *pubsub) {
     pubsub->needs_placement = false;
-    for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
-        struct kw_table_node *node = kw_table_next(&pubsub->topics[kind], NULL);
-        for (; node; node = kw_table_next(&pubsub->topics[kind], node)) {
-            kw_topic_place(KW_CONTAINER_OF(node, struct kw_topic, node));
-        }
-    }
+    for (struct kw_topic *topic = NULL; (topic = kw_topic_next(pubsub, topic));) kw_topic_place(topic);
 }
 
 uint64_t kw_topic_update(struct kw_topic *topic) {

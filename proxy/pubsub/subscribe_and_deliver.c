@@ -78,6 +78,15 @@ static struct kw_membership *member_find(const struct kw_subscriber *sub, enum k
     return node ? KW_CONTAINER_OF(node, struct kw_membership, node) : NULL;
 }
 
+struct kw_membership *kw_member_next(const struct kw_session *session, const struct kw_membership *previous) {
+    if (!session->cold || !session->cold->sub) return NULL;
+    const struct kw_table *tables = session->cold->sub->tables;
+    enum kw_topic_kind kind = previous ? previous->topic->kind : KW_TOPIC_CHANNEL;
+    struct kw_table_node *node = kw_table_next(&tables[kind], previous ? &previous->node : NULL);
+    while (!node && ++kind < KW_TOPIC_KINDS) node = kw_table_next(&tables[kind], NULL);
+    return node ? KW_CONTAINER_OF(node, struct kw_membership, node) : NULL;
+}
+
 /* Adds the session to the topic `on_node`. `client_name` is the client's name for it, or NULL if that is the same. */
 static struct kw_membership *join_topic(struct kw_session *session, enum kw_topic_kind kind,
                                         const struct kw_arg *on_node, const struct kw_arg *client_name,
@@ -194,23 +203,17 @@ static void member_free(struct kw_membership *member) {
 }
 
 bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user) {
-    const struct kw_subscriber *sub = session->cold ? session->cold->sub : NULL;
-    for (int kind = 0; sub && kind < KW_TOPIC_KINDS; kind++) {
-        for (const struct kw_table_node *node = NULL; (node = kw_table_next(&sub->tables[kind], node));) {
-            struct kw_arg name = {node->key, node->len};
-            if (!kw_user_allows_channel(user, &name, kind == KW_TOPIC_PATTERN)) return false;
-        }
+    for (const struct kw_membership *member = NULL; (member = kw_member_next(session, member));) {
+        struct kw_arg name = {member->node.key, member->node.len};
+        if (!kw_user_allows_channel(user, &name, member->topic->kind == KW_TOPIC_PATTERN)) return false;
     }
     return true;
 }
 
 void kw_pubsub_each(const struct kw_session *session,
                     void (*visit)(void *ctx, enum kw_topic_kind kind, struct kw_arg name), void *ctx) {
-    const struct kw_subscriber *sub = session->cold ? session->cold->sub : NULL;
-    for (int kind = 0; sub && kind < KW_TOPIC_KINDS; kind++) {
-        for (const struct kw_table_node *node = NULL; (node = kw_table_next(&sub->tables[kind], node));)
-            visit(ctx, (enum kw_topic_kind)kind, (struct kw_arg){node->key, node->len});
-    }
+    for (const struct kw_membership *member = NULL; (member = kw_member_next(session, member));)
+        visit(ctx, member->topic->kind, (struct kw_arg){member->node.key, member->node.len});
 }
 
 void kw_pubsub_restore(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *name) {
@@ -220,12 +223,7 @@ void kw_pubsub_restore(struct kw_session *session, enum kw_topic_kind kind, cons
     update_subscribed(session);
 }
 
-/* A client's subscriptions that need another name on the nodes. */
-struct renamed {
-    const struct kw_session *session;
-    struct kw_args names[KW_TOPIC_KINDS];
-};
-
+/* Returns true if the subscription needs another name on the nodes. */
 static bool is_renamed(unsigned databases, const struct kw_membership *member) {
     const struct kw_topic *topic = notified_member(member)->topic;
     struct kw_arg name = {member->node.key, member->node.len}, now = name;
@@ -233,17 +231,9 @@ static bool is_renamed(unsigned databases, const struct kw_membership *member) {
     if (kw_notify_route(databases, topic->kind, &name, &other) != KW_NOTIFY_SAME) {
         now = (struct kw_arg){other.data, other.len};
     }
-    bool same = now.len == topic->node.len && memcmp(now.data, topic->name, now.len) == 0;
+    bool same = kw_arg_same(now, (struct kw_arg){topic->name, topic->node.len});
     kw_str_deinit(&other);
     return !same;
-}
-
-static void add_if_renamed(void *ctx, enum kw_topic_kind kind, struct kw_arg name) {
-    struct renamed *renamed = ctx;
-    const struct kw_session *session = renamed->session;
-    const struct kw_membership *member = member_find(session->cold->sub, kind, name.data, name.len);
-    if (!is_renamed(kw_server_limits(session->worker->server)->databases, member)) return;
-    kw_args_add(&renamed->names[kind], &name, 1);
 }
 
 /* Keys that do not move keep causing notifications, which a node sends under the old topic until it has the new one. */
@@ -258,8 +248,7 @@ static void keep_old_topic(struct kw_membership *member, const struct kw_topic *
     pubsub->retired_until_us = kw_worker_now_us(pubsub->worker) + RETIRED_US;
 }
 
-static void drop_old_topic(void *session, enum kw_topic_kind kind, struct kw_arg name) {
-    struct kw_membership *member = member_find(((struct kw_session *)session)->cold->sub, kind, name.data, name.len);
+static void drop_old_topic(struct kw_membership *member) {
     while (member->companion && !member->companion->is_retired) member = member->companion;
     if (member->companion) leave_topic(member->companion);
     member->companion = NULL;
@@ -282,11 +271,14 @@ static void rejoin(struct kw_session *session, enum kw_topic_kind kind, const st
 }
 
 void kw_pubsub_rename(struct kw_session *session) {
-    struct renamed renamed = {.session = session};
-    kw_pubsub_each(session, add_if_renamed, &renamed);
+    struct kw_args renamed[KW_TOPIC_KINDS] = {0};
+    for (const struct kw_membership *member = NULL; (member = kw_member_next(session, member));) {
+        if (is_renamed(kw_server_limits(session->worker->server)->databases, member))
+            kw_args_add(&renamed[member->topic->kind], &(struct kw_arg){member->node.key, member->node.len}, 1);
+    }
     for (enum kw_topic_kind kind = 0; kind < KW_TOPIC_KINDS; kind++) {
-        for (size_t i = 0; i < renamed.names[kind].argc; i++) rejoin(session, kind, &renamed.names[kind].argv[i]);
-        kw_args_deinit(&renamed.names[kind]);
+        for (size_t i = 0; i < renamed[kind].argc; i++) rejoin(session, kind, &renamed[kind].argv[i]);
+        kw_args_deinit(&renamed[kind]);
     }
 }
 
@@ -336,13 +328,9 @@ static void time_out(struct kw_subscribe_wait *wait) {
     struct kw_session *session = wait->session;
     struct kw_worker *worker = session->worker;
     struct kw_request *req = wait->req;
-    for (size_t i = 0; i < wait->count; i++) {
-        struct kw_membership *member = wait->members[i];
-        /* A name may be given twice, but its membership is freed once. */
-        for (size_t k = i + 1; member && k < wait->count; k++) {
-            if (wait->members[k] == member) wait->members[k] = NULL;
-        }
-        if (member && member->pending) member_free(member);
+    for (struct kw_membership *member = kw_member_next(session, NULL), *next; member; member = next) {
+        next = kw_member_next(session, member);
+        if (member->pending) member_free(member);
     }
     wait_free(wait);
     kw_request_reply_error(worker, req, "CLUSTERDOWN Cannot subscribe on any node within 'request-timeout'");
@@ -408,25 +396,19 @@ static void unsubscribe_one(struct kw_session *session, enum kw_topic_kind kind,
 /* Starts counting the commands that are sent to nodes for this client's UNSUBSCRIBE. */
 static void unsubscribing_begin(struct kw_session *session) {
     struct kw_unsubscribing *unsubscribing = kw_calloc(1, sizeof(*unsubscribing));
-    unsubscribing->session = session;
     unsubscribing->pending = 1; /* released by unsubscribing_end() */
     session->worker->pubsub->unsubscribing = unsubscribing;
 }
 
-static void unsubscribing_done(struct kw_unsubscribing *unsubscribing) {
-    struct kw_session *session = unsubscribing->session;
-    struct kw_request *req = unsubscribing->req;
-    if (session && session->cold && session->cold->sub) session->cold->sub->unsubscribing = NULL;
-    if (unsubscribing->done) unsubscribing->done(unsubscribing->worker, unsubscribing->ctx);
-    kw_free(unsubscribing);
-    if (!session || !req) return;
-    /* The request already contains the reply. */
-    kw_request_complete(session->worker, req);
-}
-
 void kw_pubsub_unsubscribing_step(struct kw_unsubscribing *unsubscribing) {
     KW_ASSERT(unsubscribing->pending > 0);
-    if (--unsubscribing->pending == 0) unsubscribing_done(unsubscribing);
+    if (--unsubscribing->pending > 0) return;
+    if (unsubscribing->done) unsubscribing->done(unsubscribing->worker, unsubscribing->ctx);
+    if (unsubscribing->session) {
+        unsubscribing->session->cold->sub->unsubscribing = NULL;
+        kw_request_complete(unsubscribing->session->worker, unsubscribing->req);
+    }
+    kw_free(unsubscribing);
 }
 
 /* Call after all commands are sent. Replies now, or defers the reply until the last node has confirmed. */
@@ -442,6 +424,7 @@ static void unsubscribing_end(struct kw_session *session, struct kw_str *out) {
         session->pipeline.hold = true;
         kw_request_reply_text(worker, req, out->data, out->len);
         kw_str_clear(out);
+        unsubscribing->session = session;
         unsubscribing->req = req;
         subscriber_of(session)->unsubscribing = unsubscribing;
     }
@@ -485,17 +468,12 @@ void kw_pubsub_leave(struct kw_session *session) {
     if (!sub) return;
     kw_cut_leave(sub);
     if (sub->wait) wait_free(sub->wait);
-    if (sub->unsubscribing) {
-        sub->unsubscribing->session = NULL;
-        sub->unsubscribing->req = NULL;
+    if (sub->unsubscribing) sub->unsubscribing->session = NULL;
+    for (struct kw_membership *member = kw_member_next(session, NULL), *next; member; member = next) {
+        next = kw_member_next(session, member);
+        member_free(member);
     }
-    for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
-        struct kw_table_node *node;
-        while ((node = kw_table_next(&sub->tables[kind], NULL))) {
-            member_free(KW_CONTAINER_OF(node, struct kw_membership, node));
-        }
-        kw_table_deinit(&sub->tables[kind]);
-    }
+    for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) kw_table_deinit(&sub->tables[kind]);
     kw_free(sub);
     session->cold->sub = NULL;
     session->subscribed = false;
@@ -615,8 +593,10 @@ void kw_pubsub_on_topology(struct kw_worker *worker) {
 
 void kw_pubsub_tick(struct kw_pubsub *pubsub) {
     if (pubsub->retired_until_us && kw_worker_now_us(pubsub->worker) >= pubsub->retired_until_us) {
-        for (struct kw_session *session = pubsub->worker->sessions; session; session = session->next)
-            kw_pubsub_each(session, drop_old_topic, session);
+        for (struct kw_session *session = pubsub->worker->sessions; session; session = session->next) {
+            for (struct kw_membership *member = NULL; (member = kw_member_next(session, member));)
+                drop_old_topic(member);
+        }
         pubsub->retired_until_us = 0;
     }
     kw_lanes_merge(pubsub);

@@ -94,30 +94,24 @@ struct kw_count kw_receivers_of(struct kw_receivers *receivers, enum kw_count_ki
 void kw_receivers_sample(struct kw_receivers *receivers, const struct kw_arg *candidates, size_t count,
                          void (*visit)(void *ctx, enum kw_topic_kind kind, const struct kw_arg *name, long clients),
                          void *ctx) {
-    const struct entry *found[2 * KW_RECEIVERS_SAMPLE];
-    size_t total = 0;
     uv_mutex_lock(&receivers->lock);
-    struct kw_table *channels = &receivers->tables[KW_TOPIC_CHANNEL], *patterns = &receivers->tables[KW_TOPIC_PATTERN];
-    bool has_few = receivers->used[KW_TOPIC_CHANNEL] <= KW_RECEIVERS_SAMPLE;
-    for (struct kw_table_node *node = NULL;
-         has_few && total < receivers->used[KW_TOPIC_CHANNEL] && (node = kw_table_next(channels, node));) {
-        if (entry_of(node)->clients > 0) found[total++] = entry_of(node);
+    bool has_many = receivers->used[KW_TOPIC_CHANNEL] > KW_RECEIVERS_SAMPLE;
+    const struct entry *found[KW_RECEIVERS_SAMPLE];
+    for (size_t i = 0; has_many && i < count && i < KW_RECEIVERS_SAMPLE; i++) {
+        struct kw_arg name = candidates[i];
+        found[i] =
+            name.data ? entry_of(kw_table_find(&receivers->tables[KW_TOPIC_CHANNEL], name.data, name.len)) : NULL;
+        size_t first = 0;
+        while (found[first] != found[i]) first++;
+        if (found[i] && found[i]->clients > 0 && first == i) visit(ctx, KW_TOPIC_CHANNEL, &name, found[i]->clients);
     }
-    for (size_t i = 0; !has_few && i < count && i < KW_RECEIVERS_SAMPLE; i++) {
-        const struct entry *entry =
-            candidates[i].data ? entry_of(kw_table_find(channels, candidates[i].data, candidates[i].len)) : NULL;
-        size_t at = 0;
-        while (at < total && found[at] != entry) at++;
-        if (entry && entry->clients > 0 && at == total) found[total++] = entry;
-    }
-    size_t channel_count = total;
-    for (struct kw_table_node *node = NULL;
-         total < channel_count + KW_RECEIVERS_SAMPLE && (node = kw_table_next(patterns, node));) {
-        if (entry_of(node)->clients > 0) found[total++] = entry_of(node);
-    }
-    for (size_t i = 0; i < total; i++) {
-        struct kw_arg name = {found[i]->name, found[i]->node.len};
-        visit(ctx, i < channel_count ? KW_TOPIC_CHANNEL : KW_TOPIC_PATTERN, &name, found[i]->clients);
+    for (enum kw_topic_kind kind = has_many ? KW_TOPIC_PATTERN : KW_TOPIC_CHANNEL; kind <= KW_TOPIC_PATTERN; kind++) {
+        size_t left = receivers->used[kind] < KW_RECEIVERS_SAMPLE ? receivers->used[kind] : KW_RECEIVERS_SAMPLE;
+        for (struct kw_table_node *node = NULL; left > 0 && (node = kw_table_next(&receivers->tables[kind], node));) {
+            if (entry_of(node)->clients == 0) continue;
+            visit(ctx, kind, &(struct kw_arg){node->key, node->len}, entry_of(node)->clients);
+            left--;
+        }
     }
     uv_mutex_unlock(&receivers->lock);
 }
