@@ -1,9 +1,7 @@
 /*
  * CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR. Checks and error texts are those of Redis 7.0 (networking.c:
- * clientCommand, send_invalidations.c).
+ * clientCommand, tracking.c).
  */
-#include <string.h>
-
 #include "base/alloc.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/server.h"
@@ -12,7 +10,7 @@
 #include "proxy/session/call.h"
 #include "proxy/tracking/internal.h"
 
-enum action { ACTION_ON, ACTION_OFF, ACTION_INVALID };
+enum action { ACTION_INVALID, ACTION_ON, ACTION_OFF };
 
 /* The arguments of CLIENT TRACKING, kept during the lookup of the REDIRECT client. */
 struct tracking_args {
@@ -23,9 +21,10 @@ struct tracking_args {
     bool found;
 };
 
-static void args_deinit(struct tracking_args *args) {
+static void args_free(struct tracking_args *args) {
     kw_args_deinit(&args->options.prefixes);
     kw_str_deinit(&args->error);
+    kw_free(args);
 }
 
 /* Parses the option at argv[*i]. Writes args->error if it is invalid. */
@@ -66,8 +65,7 @@ static struct kw_arg client_prefix(const struct kw_arg *prefix) {
 /* Returns the first prefix at or after index `from` that overlaps `prefix`, or NULL. */
 static const struct kw_arg *find_overlap(const struct kw_arg *prefix, const struct kw_args *others, size_t from) {
     for (size_t i = from; i < others->argc; i++) {
-        const struct kw_arg *other = &others->argv[i];
-        if (memcmp(prefix->data, other->data, prefix->len < other->len ? prefix->len : other->len) == 0) return other;
+        if (kw_arg_overlaps(*prefix, others->argv[i])) return &others->argv[i];
     }
     return NULL;
 }
@@ -108,13 +106,13 @@ static const char *find_conflict(const struct kw_tracking_options *options, cons
  * Starts tracking. Prefixes accumulate across calls, newest first, and no prefix means all keys. The latest call sets
  * all other options.
  */
-static void start_tracking(struct kw_session *session, struct kw_tracking_options *options) {
+static void start_tracking(struct kw_session *session, struct kw_tracking_options *options, struct kw_request *req) {
     const struct kw_tracking_options *current = kw_tracking_options(session);
     bool has_all = !options->bcast || options->prefixes.argc > 0;
     for (size_t i = 0; current && i < current->prefixes.argc; i++) has_all |= current->prefixes.argv[i].len == 0;
     if (!has_all) kw_args_add(&options->prefixes, &(struct kw_arg){"", 0}, 1);
     if (current) kw_args_add(&options->prefixes, current->prefixes.argv, current->prefixes.argc);
-    kw_tracking_start(session, options);
+    kw_tracking_start(session, options, req);
 }
 
 /* Defers the reply. Later commands wait for it, because they must be tracked. */
@@ -164,13 +162,11 @@ static void finish_lookup(struct kw_worker *worker, struct tracking_args *args, 
     } else if (!session) {
         kw_str_resp_simple(&out, "OK"); /* the requesting client has disconnected */
     } else if (wants_start(session, args, &out)) {
-        start_tracking(session, &args->options);
-        kw_tracking_confirm(session, args->req);
+        start_tracking(session, &args->options, args->req);
     }
     if (out.len) kw_request_finish_async(worker, args->req, &out);
     kw_str_deinit(&out);
-    args_deinit(args);
-    kw_free(args);
+    args_free(args);
 }
 
 static void on_remote_lookup(const struct kw_peer_task *task, void *context) {
@@ -188,29 +184,20 @@ static void on_local_lookup(struct kw_worker *worker, void *context) {
         kw_tracking_add_remote_target(worker, args->options.redirect, on_remote_lookup, args);
 }
 
-static void find_target(struct kw_command_call *call, const struct tracking_args *parsed) {
-    struct tracking_args *args = kw_malloc(sizeof(*args));
-    *args = *parsed;
-    args->req = reply_later(call);
-    struct kw_worker *worker = call->session->worker;
-    kw_server_walk(worker->server, &worker->mailbox, lookup_target, on_local_lookup, args);
-}
-
 /* As in Redis, options are parsed left to right, so an unknown REDIRECT client takes precedence over later errors. */
 void kw_cmd_client_tracking(struct kw_command_call *call) {
-    struct tracking_args args = {.action = ACTION_INVALID};
-    if (kw_arg_is(&call->argv[2], "on")) args.action = ACTION_ON;
-    if (kw_arg_is(&call->argv[2], "off")) args.action = ACTION_OFF;
-    for (size_t i = 3; i < call->argc && !args.error.len; i++) parse_option(call, &args, &i);
-    if (args.options.redirect) {
-        find_target(call, &args); /* takes ownership of the contents of `args` */
+    struct kw_worker *worker = call->session->worker;
+    struct tracking_args *args = kw_calloc(1, sizeof(*args));
+    if (kw_arg_is(&call->argv[2], "on")) args->action = ACTION_ON;
+    if (kw_arg_is(&call->argv[2], "off")) args->action = ACTION_OFF;
+    for (size_t i = 3; i < call->argc && !args->error.len; i++) parse_option(call, args, &i);
+    if (args->options.redirect) {
+        args->req = reply_later(call);
+        kw_server_walk(worker->server, &worker->mailbox, lookup_target, on_local_lookup, args);
         return;
     }
-    if (wants_start(call->session, &args, call->out)) {
-        start_tracking(call->session, &args.options);
-        kw_tracking_confirm(call->session, reply_later(call));
-    }
-    args_deinit(&args);
+    if (wants_start(call->session, args, call->out)) start_tracking(call->session, &args->options, reply_later(call));
+    args_free(args);
 }
 
 void kw_cmd_client_caching(struct kw_command_call *call) {

@@ -2,13 +2,15 @@
  * Private state of CLIENT TRACKING, shared by the files in this directory. Worker thread only.
  *
  *   send_invalidations.c   the tracking clients, and the messages to them
- *   node_connections.c       the connections on which the nodes report changes
- *   redirect_targets.c    the delivery of invalidations to REDIRECT targets
- *   record_reads.c      which client has read which key, and what each request means for that
+ *   node_connections.c     the connections on which the nodes report changes
+ *   redirect_targets.c     the delivery of invalidations to REDIRECT targets
+ *   record_reads.c         which client has read which key, and what each request means for that
  *
  * Key names are stored names, until a message is written to a client.
  */
 #pragma once
+
+#include <sys/queue.h>
 
 #include "base/table.h"
 #include "proxy/meta/call.h"
@@ -112,7 +114,8 @@ void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap);
 
 /* ---- redirect_targets.c */
 
-#define KW_FLUSH_FRAME ">2\r\n$10\r\ninvalidate\r\n_\r\n"
+#define KW_INVALIDATE_HEAD ">2\r\n$10\r\ninvalidate\r\n"
+#define KW_FLUSH_FRAME     KW_INVALIDATE_HEAD "_\r\n"
 
 /* Makes the session a REDIRECT target, for a client of this proxy or of another one. */
 void kw_tracking_add_target(struct kw_session *session, bool is_remote);

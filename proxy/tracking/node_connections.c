@@ -60,7 +60,7 @@ static void on_lost(struct kw_link *link) {
 
 /* An invalidation has an array of keys, or null after FLUSHALL. */
 static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
-    static const char head[] = ">2\r\n$10\r\ninvalidate\r\n";
+    static const char head[] = KW_INVALIDATE_HEAD;
     struct kw_tracking_feed *feed = ((struct kw_tracking_source *)link->owner_ref)->feed;
     char *text = kw_malloc(frame->bytes);
     size_t len = kw_outq_peek(frame, text, frame->bytes);

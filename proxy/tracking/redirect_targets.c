@@ -84,7 +84,7 @@ void kw_tracking_check_targets(struct kw_worker *worker) {
 
 /* Writes the invalidation to the target: unchanged in RESP3, or as a pub/sub message to a RESP2 subscriber. */
 static void deliver(struct kw_session *target, struct kw_arg frame) {
-    static const char head[] = ">2\r\n$10\r\ninvalidate\r\n";
+    static const char head[] = KW_INVALIDATE_HEAD;
     static const char message[] = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
     struct kw_str text = {0};
     if (target->pipeline.resp3) {
@@ -230,11 +230,8 @@ void kw_tracking_forward(struct kw_tracker *tracker, struct kw_arg frame) {
         forward_to_proxy(tracker, frame);
         return;
     }
-    struct invalidation *invalidation = kw_calloc(1, sizeof(*invalidation) + frame.len);
-    invalidation->sender_worker = worker;
-    invalidation->from = tracker->session->pipeline.id;
-    invalidation->to = options->redirect;
-    invalidation->len = frame.len;
+    struct invalidation *invalidation = kw_malloc(sizeof(*invalidation) + frame.len);
+    *invalidation = (struct invalidation){worker, tracker->session->pipeline.id, options->redirect, frame.len};
     memcpy(invalidation->frame, frame.data, frame.len);
     if (!kw_mailbox_call(&worker->server->workers[options->redirect_worker].mailbox, on_invalidation, invalidation))
         kw_free(invalidation);

@@ -89,8 +89,7 @@ static void append_key(struct kw_str *names, struct kw_arg key) {
 static void send_keys(struct kw_tracker *tracker, struct kw_str *names, size_t count) {
     if (!count) return;
     struct kw_str frame = {0};
-    kw_str_resp_push(&frame, 3, 2);
-    kw_str_resp_text(&frame, "invalidate");
+    kw_str_append_text(&frame, KW_INVALIDATE_HEAD);
     kw_str_resp_array(&frame, count);
     kw_str_append(&frame, names->data, names->len);
     send_invalidation(tracker, frame.data, frame.len);
@@ -268,7 +267,7 @@ static void set_caching(struct kw_tracker *tracker, enum kw_caching caching) {
     pipeline->caches = tracker->options.optin ? caching == KW_CACHING_YES : caching != KW_CACHING_NO;
 }
 
-void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options) {
+static struct kw_tracker *set_options(struct kw_session *session, struct kw_tracking_options *options) {
     struct kw_tracker *tracker = kw_tracker_of(session);
     if (!tracker) {
         tracker = kw_session_cold(session)->tracker = kw_malloc(sizeof(*tracker));
@@ -281,10 +280,11 @@ void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *o
     tracker->broken = tracker->flush_queued = false;
     session->pipeline.tracking = true;
     set_caching(tracker, session->pipeline.caching);
+    return tracker;
 }
 
-void kw_tracking_confirm(struct kw_session *session, struct kw_request *req) {
-    struct kw_tracker *tracker = kw_tracker_of(session);
+void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options, struct kw_request *req) {
+    struct kw_tracker *tracker = set_options(session, options);
     tracker->confirm = req;
     tracker->confirm_due_us = kw_worker_now_us(session->worker) + kw_request_timeout_us(session->worker);
     if (!tracker->options.bcast) finish_confirm(tracker, "+OK\r\n");
@@ -292,8 +292,7 @@ void kw_tracking_confirm(struct kw_session *session, struct kw_request *req) {
 }
 
 void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options *options, enum kw_caching caching) {
-    kw_tracking_start(session, options);
-    struct kw_tracker *tracker = kw_tracker_of(session);
+    struct kw_tracker *tracker = set_options(session, options);
     tracker->caching_next = caching;
     tracker->acknowledged = true;
     kw_tracker_flush(tracker);

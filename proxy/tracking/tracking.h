@@ -8,10 +8,7 @@
  */
 #pragma once
 
-#include <sys/queue.h>
-
 #include "base/arg.h"
-#include "base/str.h"
 #include "proxy/core/pipeline.h"
 
 struct kw_command;
@@ -34,10 +31,11 @@ struct kw_tracking_options {
 void kw_tracking_init(struct kw_worker *worker);
 void kw_tracking_deinit(struct kw_worker *worker);
 
-/* Starts tracking, or changes its options, which it takes. The session must have no requests in flight. */
-void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options);
-/* Completes the asynchronous `req` with OK once the required nodes confirm, or with an error after request-timeout. */
-void kw_tracking_confirm(struct kw_session *session, struct kw_request *req);
+/*
+ * Starts tracking, or changes its options, which it takes. Completes `req`, the session's only request, with OK once
+ * the required nodes confirm, or with an error after request-timeout. It must be asynchronous.
+ */
+void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options, struct kw_request *req);
 /* Continues the tracking that another process began, without REDIRECT. Invalidates the entire cache of the client. */
 void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options *options, enum kw_caching caching);
 /* Stops tracking. Also call it when the session closes. */
