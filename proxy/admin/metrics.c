@@ -134,24 +134,25 @@ static void write_workers(struct kw_exposition *e, const struct kw_snapshot *sna
 
 /* ---- Nodes. A negative value means unknown and produces no sample. ---- */
 
-static long long node_up(const struct kw_snapshot *snapshot, unsigned node) {
-    return kw_topo_node_is_up(&snapshot->topology->nodes[node]);
-}
+enum node_metric { UP, PRIMARY, SLOTS, MEMORY, MAX_MEMORY, LINK_UP, LAG, EVICTED, EXPIRED, HITS, MISSES };
 
-static long long node_primary(const struct kw_snapshot *snapshot, unsigned node) {
-    return snapshot->topology->nodes[node].primary;
-}
-
-static long long node_slots(const struct kw_snapshot *snapshot, unsigned node) {
-    return snapshot->topology->nodes[node].slot_count;
-}
-
-static long long node_memory(const struct kw_snapshot *snapshot, unsigned node) {
-    return snapshot->nodes[node].replied ? snapshot->nodes[node].info.used_memory : -1;
-}
-
-static long long node_max_memory(const struct kw_snapshot *snapshot, unsigned node) {
-    return snapshot->nodes[node].replied ? snapshot->nodes[node].info.maxmemory : -1;
+static long long node_value(const struct kw_snapshot *snapshot, unsigned node, enum node_metric metric) {
+    const struct kw_topo_node *topo_node = &snapshot->topology->nodes[node];
+    const struct kw_node_info *info = snapshot->nodes[node].replied ? &snapshot->nodes[node].info : NULL;
+    switch (metric) {
+    case UP: return kw_topo_node_is_up(topo_node);
+    case PRIMARY: return topo_node->primary;
+    case SLOTS: return topo_node->slot_count;
+    case MEMORY: return info ? info->used_memory : -1;
+    case MAX_MEMORY: return info ? info->maxmemory : -1;
+    case LINK_UP: return kw_snapshot_link_up(snapshot, node);
+    case LAG: return kw_snapshot_lag(snapshot, node);
+    case EVICTED: return info ? info->evicted_keys : -1;
+    case EXPIRED: return info ? info->expired_keys : -1;
+    case HITS: return info ? info->hits : -1;
+    case MISSES: return info ? info->misses : -1;
+    }
+    return -1;
 }
 
 /* Writes the node's labels. Returns false for a node that was replaced at its address, to avoid a duplicate series. */
@@ -164,25 +165,28 @@ static bool label_node(struct kw_exposition *e, const struct kw_snapshot *snapsh
     return true;
 }
 
+/* Counters stay with their node, because a shard's total would jump when another node became its primary. */
 static void write_nodes(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
     static const struct {
-        const char *name;
-        long long (*value)(const struct kw_snapshot *snapshot, unsigned node);
-        const char *help;
-    } gauges[] = {
-        {"keyway_node_up", node_up, "1 if this proxy can reach the Redis node and it has not failed, otherwise 0."},
-        {"keyway_node_primary", node_primary, "1 for a primary, 0 for a replica."},
-        {"keyway_node_slots", node_slots, "Slots owned by the Redis node."},
-        {"keyway_node_memory_bytes", node_memory, "The Redis node's used_memory."},
-        {"keyway_node_max_memory_bytes", node_max_memory, "The Redis node's maxmemory. 0 means unlimited."},
-        {"keyway_node_replication_up", kw_snapshot_link_up, "1 if the replica's replication link is up, otherwise 0."},
-        {"keyway_node_replication_lag_bytes", kw_snapshot_lag,
-         "Replication offset of the primary minus that of the replica."},
+        const char *name, *help;
+    } metrics[] = {
+        [UP] = {"keyway_node_up", "1 if this proxy can reach the Redis node and it has not failed, otherwise 0."},
+        [PRIMARY] = {"keyway_node_primary", "1 for a primary, 0 for a replica."},
+        [SLOTS] = {"keyway_node_slots", "Slots owned by the Redis node."},
+        [MEMORY] = {"keyway_node_memory_bytes", "The Redis node's used_memory."},
+        [MAX_MEMORY] = {"keyway_node_max_memory_bytes", "The Redis node's maxmemory. 0 means unlimited."},
+        [LINK_UP] = {"keyway_node_replication_up", "1 if the replica's replication link is up, otherwise 0."},
+        [LAG] = {"keyway_node_replication_lag_bytes", "Replication offset of the primary minus that of the replica."},
+        [EVICTED] = {"keyway_node_evicted_keys_total", "Keys that the Redis node evicted because of maxmemory."},
+        [EXPIRED] = {"keyway_node_expired_keys_total", "Keys that expired on the Redis node."},
+        [HITS] = {"keyway_node_keyspace_hits_total", "Key lookups on the Redis node that found the key."},
+        [MISSES] = {"keyway_node_keyspace_misses_total", "Key lookups on the Redis node that did not find the key."},
     };
-    for (size_t i = 0; i < KW_ARRAY_LEN(gauges); i++) {
-        kw_expose_family(e, gauges[i].name, KW_GAUGE, gauges[i].help);
+    for (size_t i = 0; i < KW_ARRAY_LEN(metrics); i++) {
+        kw_expose_family(e, metrics[i].name, strstr(metrics[i].name, "_total") ? KW_COUNTER : KW_GAUGE,
+                         metrics[i].help);
         for (unsigned node = 0; node < snapshot->node_count; node++) {
-            long long value = gauges[i].value(snapshot, node);
+            long long value = node_value(snapshot, node, (enum node_metric)i);
             if (value >= 0 && label_node(e, snapshot, node)) kw_expose_value(e, (uint64_t)value);
         }
     }
@@ -190,39 +194,15 @@ static void write_nodes(struct kw_exposition *e, const struct kw_snapshot *snaps
                      "Time from sending a request to the Redis node until it replies.");
     for (unsigned node = 0; node < snapshot->node_count; node++) {
         const struct kw_histogram *times = &snapshot->nodes[node].times;
-        bool serves = node_slots(snapshot, node) > 0 || kw_histogram_count(times) > 0;
+        bool serves = node_value(snapshot, node, SLOTS) > 0 || kw_histogram_count(times) > 0;
         if (serves && label_node(e, snapshot, node)) kw_expose_histogram(e, times);
-    }
-}
-
-/* Counters stay with their node, because a shard's total would jump when another node became its primary. */
-static void write_node_counters(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
-    static const struct {
-        const char *name;
-        size_t offset;
-        const char *help;
-    } counters[] = {
-#define AT(member) offsetof(struct kw_node_info, member)
-        {"keyway_node_evicted_keys_total", AT(evicted_keys), "Keys that the Redis node evicted because of maxmemory."},
-        {"keyway_node_expired_keys_total", AT(expired_keys), "Keys that expired on the Redis node."},
-        {"keyway_node_keyspace_hits_total", AT(hits), "Key lookups on the Redis node that found the key."},
-        {"keyway_node_keyspace_misses_total", AT(misses), "Key lookups on the Redis node that did not find the key."},
-#undef AT
-    };
-    for (size_t i = 0; i < KW_ARRAY_LEN(counters); i++) {
-        kw_expose_family(e, counters[i].name, KW_COUNTER, counters[i].help);
-        for (unsigned node = 0; node < snapshot->node_count; node++) {
-            long long value;
-            memcpy(&value, (const char *)&snapshot->nodes[node].info + counters[i].offset, sizeof(value));
-            if (snapshot->nodes[node].replied && label_node(e, snapshot, node)) kw_expose_value(e, (uint64_t)value);
-        }
     }
 }
 
 static void write_shards(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
     kw_expose_family(e, "keyway_shard_keys", KW_GAUGE, "Keys on the shard's primary.");
     for (unsigned node = 0; node < snapshot->node_count; node++) {
-        if (node_slots(snapshot, node) == 0 || !snapshot->nodes[node].replied) continue;
+        if (node_value(snapshot, node, SLOTS) == 0 || !snapshot->nodes[node].replied) continue;
         kw_expose_label_number(e, "shard", snapshot->shards[node]);
         kw_expose_value(e, (uint64_t)snapshot->nodes[node].info.keys);
     }
@@ -234,6 +214,5 @@ void kw_metrics_write(struct kw_exposition *e, const struct kw_snapshot *snapsho
     write_errors(e, &snapshot->stats);
     write_workers(e, snapshot);
     write_nodes(e, snapshot);
-    write_node_counters(e, snapshot);
     write_shards(e, snapshot);
 }

@@ -102,14 +102,11 @@ static void mark_owner(void *ctx, unsigned slot) {
 }
 
 /* A lost warning is not retried, because the next poll sends another. */
-static void on_warned(void *ctx KW_UNUSED, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
-}
-
 static void send_warning(struct kw_server *server) {
     struct kw_str text = {0};
     unsigned priority = server->meta_sync ? kw_executions_warning(server->executions, &text) : 0;
     if (priority == 0) return;
-    struct kw_meta_client_request request = {.resp = 2, .fn = on_warned};
+    struct kw_meta_client_request request = {.resp = 2};
     kw_resp_command(&request.command, "KEYWAY PROXY CULPRIT %u %s", priority, text.data);
     (void)kw_meta_client_send(kw_meta_sync_client(server->meta_sync), &request);
     kw_str_deinit(&text);

@@ -180,27 +180,18 @@ static bool may_run(const struct kw_user *user, const char *command) {
 static enum kw_site_auth authorize(void *ctx, enum kw_site_content content, const struct kw_arg *name,
                                    const struct kw_arg *password) {
     struct kw_server *server = ((struct kw_status *)ctx)->next.server;
-    struct kw_users *users = kw_server_users(server);
-    const struct kw_user *user = name->len ? kw_users_find(users, name) : users->default_user;
+    const struct kw_user *user = name->len ? kw_users_find(server->users, name) : server->users->default_user;
     bool authenticated = kw_user_check_password(user, password, kw_server_limits(server)->password_also);
     bool allowed = authenticated && may_run(user, "info") && (content != KW_SITE_PAGE || may_run(user, "slowlog|get"));
-    kw_users_unref(users);
     return allowed ? KW_SITE_ALLOWED : authenticated ? KW_SITE_FORBIDDEN : KW_SITE_UNAUTHENTICATED;
-}
-
-/* Returns true while clients get LOADING because the metadata service has not sent the ACL users yet. */
-static bool is_loading_users(struct kw_server *server) {
-    struct kw_users *users = kw_server_users(server);
-    bool loading = users->state != KW_USERS_FINAL && !users->default_user->enabled;
-    kw_users_unref(users);
-    return loading;
 }
 
 /* A shard outage affects all proxies alike. Marking them all unready would take down the healthy shards too. */
 static const char *why_unready(const struct kw_status *status) {
     if (status->phase != KW_STATUS_SERVING) return status->phase == KW_STATUS_STARTING ? "starting" : "stopping";
     if (atomic_load(&status->next.server->drain_phase) != KW_DRAIN_OFF) return "draining";
-    if (is_loading_users(status->next.server)) return "ACL users are not loaded yet";
+    const struct kw_users *users = status->next.server->users;
+    if (users->state != KW_USERS_FINAL && !users->default_user->enabled) return "ACL users are not loaded yet";
     return kw_topology_served_slots(status->next.topology) == 0 ? "no shard is reachable" : NULL;
 }
 
