@@ -4,8 +4,6 @@
  */
 #include "proxy/multi/multi.h"
 
-#include <string.h>
-
 #include "base/alloc.h"
 #include "base/resp/command_writer.h"
 #include "base/server_dialect.h"
@@ -90,7 +88,7 @@ static void queue_select(struct kw_session *session, const struct kw_arg *number
 static bool try_cross_slot(struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
     struct kw_transaction *txn = session->transaction;
     if (!kw_cross_slot_accepts(cmd, error)) return false;
-    kw_str_append(error, txn->cross_slot_error.data ? txn->cross_slot_error.data : "", txn->cross_slot_error.len);
+    kw_str_append(error, txn->cross_slot_error.data, txn->cross_slot_error.len);
     txn->cross_slot = !txn->cross_slot_error.len;
     return txn->cross_slot;
 }
@@ -169,11 +167,8 @@ static void append_frame(struct kw_str *to, const struct kw_call *call) {
 
 /* Appends a script that returns this error when the transaction runs. CLUSTER must fail at EXEC and not earlier. */
 static void append_error(struct kw_str *to, const struct kw_str *error) {
-    kw_str_resp_array(to, 4);
-    kw_str_resp_text(to, "EVAL");
-    kw_str_resp_text(to, kw_lua_wrappers_error);
-    kw_str_resp_text(to, "0");
-    kw_str_resp_bulk(to, error->data + 1, error->len - 3); /* without "-" and CRLF */
+    struct kw_arg text = {error->data + 1, error->len - 3}; /* without "-" and CRLF */
+    kw_resp_command(to, "EVAL %s 0 %.*s", kw_lua_wrappers_error, KW_ARG(text));
 }
 
 static void record_command(struct kw_transaction *txn, const struct kw_command *cmd, int slot) {
@@ -208,14 +203,6 @@ static void requeue_noop_selects(struct kw_transaction *txn) {
     kw_non_atomic_free(txn->non_atomic);
     txn->non_atomic = NULL;
     txn->spans_databases = false;
-}
-
-/* Counts each queued command as run once. Its own time is not known. */
-static void count_commands(struct kw_session *session) {
-    const struct kw_transaction *txn = session->transaction;
-    for (unsigned i = 0; i < txn->count; i++) {
-        kw_stats_command(&session->worker->stats, kw_command_by_id(txn->commands[i]), 0, false);
-    }
 }
 
 static void queue_implicit(const struct kw_call *call) {
@@ -265,13 +252,11 @@ static bool queue(const struct kw_call *call) {
     bool noop_select = selects && is_current_database(session, &call->argv[1]);
     if (noop_select && kw_transaction_is_fenced(session)) {
         queue_noop_select(txn);
-        kw_str_resp_simple(&reply, "QUEUED");
     } else if (non_atomic) {
         kw_non_atomic_add(&txn->non_atomic, session, txn->count, call->argv, call->argc);
         txn->non_atomic_count++;
         txn->noop_selects += noop_select;
         if (selects) queue_select(session, &call->argv[1]);
-        kw_str_resp_simple(&reply, "QUEUED");
     } else if (ok) {
         if (!txn->cross_slot_error.len) (void)kw_cross_slot_accepts(sent, &txn->cross_slot_error);
         if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
@@ -279,12 +264,12 @@ static bool queue(const struct kw_call *call) {
         if (!txn->dirty && exec_error.len) append_error(&txn->frames, &exec_error);
         if (!txn->dirty && copy.len) kw_str_append(&txn->frames, copy.data, copy.len);
         if (!txn->dirty && !exec_error.len && !copy.len) append_frame(&txn->frames, call);
-        kw_str_resp_simple(&reply, "QUEUED");
     } else {
         txn->dirty = true;
         kw_stats_error(&session->worker->stats, reply.data, reply.len);
         kw_stats_rejected(&session->worker->stats, cmd);
     }
+    if (ok) kw_str_resp_simple(&reply, "QUEUED");
     kw_command_send_reply(session, &reply);
     kw_str_deinit(&reply);
     kw_str_deinit(&exec_error);
@@ -404,7 +389,8 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
         kw_str_resp_array(&reply, 0);
     } else {
         if (session->permissions_changed) recheck_permissions(session);
-        count_commands(session);
+        for (unsigned i = 0; i < txn->count; i++) /* their own times are not known */
+            kw_stats_command(&session->worker->stats, kw_command_by_id(txn->commands[i]), 0, false);
         kw_monitor_show_queued(session, &txn->frames);
         if (kw_transaction_is_cross_slot(session) && !kw_transaction_is_fenced(session)) {
             if (txn->has_script_source) {
@@ -428,7 +414,7 @@ bool kw_multi_exec_in_steps(struct kw_call *call) {
     if (!txn->executing) kw_session_select(session, txn->exit_database); /* each SELECT now runs in order */
     txn->executing = true;
     enum kw_non_atomic_status step;
-    while ((step = kw_non_atomic_resume(txn->non_atomic, kw_command_request)) == KW_NON_ATOMIC_RUN_ATOMIC) {
+    while ((step = kw_non_atomic_resume(txn->non_atomic)) == KW_NON_ATOMIC_RUN_ATOMIC) {
         /* The request needs a database with mapped names if any of its commands has one. */
         unsigned database = session->pipeline.database;
         kw_session_select(session, txn->mapped_database);
@@ -451,7 +437,6 @@ bool kw_multi_exec_in_steps(struct kw_call *call) {
 static bool set_fence(struct kw_session *session, const struct kw_arg *lock, long long token, struct kw_str *error) {
     if (begin(session)) session->transaction->implicit = true;
     struct kw_fence *fence = &session->transaction->fence;
-    long long earlier = 0;
     if (!fence->lock.len && session->transaction->calls_functions) {
         /* A fenced function runs as a script, and its code is fetched when it is queued. */
         kw_str_resp_error(error, "ERR FENCED cannot follow an unfenced FCALL in a transaction. Put FENCED in front of "
@@ -470,17 +455,10 @@ static bool set_fence(struct kw_session *session, const struct kw_arg *lock, lon
         kw_str_printf(&fence->token, "%lld", token);
         return true;
     }
-    (void)kw_arg_int(&(struct kw_arg){fence->token.data, fence->token.len}, &earlier);
-    if (earlier == token && fence->lock.len == lock->len && memcmp(fence->lock.data, lock->data, lock->len) == 0)
-        return true;
+    long long earlier = kw_signed_digits(fence->token.data, fence->token.data + fence->token.len);
+    if (earlier == token && kw_arg_same(*lock, (struct kw_arg){fence->lock.data, fence->lock.len})) return true;
     kw_str_resp_error(error, "ERR All FENCED commands in a transaction must have the same lock and token");
     return false;
-}
-
-/* Ends the implicit transaction, if there is one. If its command was queued, it is sent and counted as `cmd`. */
-static void end_implicit(struct kw_session *session, const struct kw_command *cmd) {
-    if (session->transaction && session->transaction->count > 0) send_transaction(session, cmd);
-    kw_transaction_discard(session);
 }
 
 bool kw_multi_run_fenced(struct kw_call *call) {
@@ -500,7 +478,8 @@ bool kw_multi_run_fenced(struct kw_call *call) {
     } else {
         kw_command_reject(session, call->cmd, &error);
     }
-    if (implicit) end_implicit(session, call->cmd);
+    if (implicit && session->transaction && session->transaction->count > 0) send_transaction(session, call->cmd);
+    if (implicit) kw_transaction_discard(session);
     kw_str_deinit(&error);
     return taken;
 }

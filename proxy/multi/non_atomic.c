@@ -8,6 +8,7 @@
 #include "cluster/keyspace/key_name_positions.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/run.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
 #include "proxy/session/input.h"
@@ -99,7 +100,7 @@ bool kw_non_atomic_check_order(const struct kw_non_atomic *queue, const struct k
 }
 
 /* Runs the next command. Returns false if it must wait. */
-static bool run_next(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run) {
+static bool run_next(struct kw_non_atomic *queue) {
     KW_ASSERT(queue->done < queue->count);
     struct kw_session *session = queue->session;
     struct kw_transaction *transaction = session->transaction;
@@ -109,7 +110,7 @@ static bool run_next(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run) {
     (void)kw_request_parse(&parse, &kw_request_unlimited, frame.base, queue->frames.len - queue->done_bytes);
     frame.len = parse.frame_len;
     session->transaction = NULL;
-    bool taken = frame.len == 0 || run(session, &frame);
+    bool taken = frame.len == 0 || kw_command_request(session, &frame);
     struct kw_request *sent = session->pipeline.queue_head;
     if (sent && sent->cmd && sent->cmd->serving->how == KW_SERVE_ANY) sent->flags |= KW_REQF_NAMES; /* buffers it */
     session->transaction = transaction;
@@ -145,7 +146,7 @@ static bool merge_replies(struct kw_non_atomic *queue, struct kw_outq *out) {
     return ok;
 }
 
-enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run) {
+enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue) {
     struct kw_session *session = queue->session;
     struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;
     while (!session->pipeline.closing) {
@@ -157,7 +158,7 @@ enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue, kw_n
         }
         if (queue->done == queue->count || has_failed(queue)) break;
         cold->capture = &queue->replies;
-        if (!run_next(queue, run)) return KW_NON_ATOMIC_WAIT;
+        if (!run_next(queue)) return KW_NON_ATOMIC_WAIT;
     }
     if (session->pipeline.closing) return KW_NON_ATOMIC_DONE;
     kw_session_mark_dirty(session);

@@ -11,7 +11,6 @@
 
 struct kw_non_atomic;
 struct kw_command;
-struct kw_frame_source;
 struct kw_session;
 
 /* Returns true if the command can run this way. It must have exactly one reply and must not block. */
@@ -33,6 +32,4 @@ enum kw_non_atomic_status {
     KW_NON_ATOMIC_ABORTED,    /* the reply has been written, but the atomic step did not run */
 };
 
-/* Runs one command outside the transaction. Returns false if it must wait. */
-typedef bool kw_non_atomic_run_fn(struct kw_session *session, const struct kw_frame_source *frame);
-enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run);
+enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue);
