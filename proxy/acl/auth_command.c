@@ -38,20 +38,15 @@ bool kw_access_login(struct kw_session *session, const struct kw_arg *command, c
 }
 
 void kw_cmd_auth(struct kw_command_call *call) {
-    static const struct kw_arg default_name = {KW_DEFAULT_USER, sizeof(KW_DEFAULT_USER) - 1};
+    struct kw_arg name = call->argc == 3 ? call->argv[1] : kw_arg_of(KW_DEFAULT_USER);
     const struct kw_users *users = call->session->worker->users;
     const struct kw_user *default_user = users->default_user;
     if (call->argc > 3) {
         kw_str_resp_error(call->out, "ERR syntax error");
-        return;
-    }
-    if (call->argc == 2 && default_user->nopass && (default_user->enabled || users->state == KW_USERS_FINAL)) {
+    } else if (call->argc == 2 && default_user->nopass && (default_user->enabled || users->state == KW_USERS_FINAL)) {
         kw_str_resp_error(call->out, "ERR AUTH <password> called without any password configured for the default user. "
                                      "Are you sure your configuration is correct?");
-        return;
-    }
-    const struct kw_arg *user = call->argc == 3 ? &call->argv[1] : &default_name;
-    if (kw_access_login(call->session, call->argv, user, &call->argv[call->argc - 1], call->out)) {
+    } else if (kw_access_login(call->session, call->argv, &name, &call->argv[call->argc - 1], call->out)) {
         kw_str_resp_simple(call->out, "OK");
     }
 }

@@ -19,8 +19,7 @@ kw_command_handler kw_cmd_keyway_databases;
 
 enum { KW_CURSOR_SIZE = 24 };
 
-/* dbsize_and_randomkey.c: takes a script's reply to one page, which is the next cursor. Returns false for any other
- * reply. */
+/* dbsize_and_randomkey.c: takes a script's reply to one page, which is the next cursor, or returns false. */
 bool kw_take_cursor(struct kw_worker *worker, struct kw_outq *reply, char cursor[KW_CURSOR_SIZE]);
 
 /* flush.c: runs a FLUSHALL or FLUSHDB with valid options. The client's later commands wait for its reply. */
@@ -35,8 +34,7 @@ bool kw_database_try_run(const struct kw_call *call);
 /* scan.c: runs KEYS if key names are mapped. Otherwise, returns false. */
 bool kw_keys_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
-/* move_between_databases.c: MOVE, and COPY to another database. In these functions, `argv` has the client's own key
- * names. */
+/* move_between_databases.c: MOVE, and COPY to another database. Here, `argv` has the client's own key names. */
 
 /* Returns true for MOVE, and for a COPY whose DB option is not the client's database. */
 bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,

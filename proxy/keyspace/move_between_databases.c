@@ -201,15 +201,6 @@ bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_c
     return number && !(kw_arg_int(number, &database) && database == session->pipeline.database);
 }
 
-/* Returns the destination key of a MOVE or COPY that names database 0, or NULL for any other command. */
-static const struct kw_arg *name_in_database_0(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    if (!(cmd->traits & KW_TRAIT_DATABASE)) return NULL;
-    bool moves = cmd->serving->handler == KW_HANDLER_move;
-    const struct kw_arg *number = moves ? &argv[2] : database_option(argv, argc);
-    long long database;
-    return number && kw_arg_int(number, &database) && database == 0 ? &argv[moves ? 1 : 2] : NULL;
-}
-
 /* Sets the options and the stored names. Returns false, with nothing to free, if it has written `error`. */
 static bool parse_command(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct copy *copy,
                           struct kw_str *error) {
@@ -286,8 +277,10 @@ bool kw_copy_run(const struct kw_call *call) {
 
 bool kw_copy_run_renamed(struct kw_call *call) {
     struct kw_session *session = call->session;
-    const struct kw_arg *arriving = name_in_database_0(call->cmd, call->argv, call->argc);
-    if (arriving) kw_family_require_replicas(session->worker, call, arriving);
+    bool moves = call->cmd->serving->handler == KW_HANDLER_move;
+    const struct kw_arg *database = moves ? &call->argv[2] : database_option(call->argv, call->argc);
+    if (call->cmd->traits & KW_TRAIT_DATABASE && database && kw_arg_is(database, "0"))
+        kw_family_require_replicas(session->worker, call, &call->argv[moves ? 1 : 2]); /* the destination */
     /* These two keys belong to different databases. FENCED does not support that, which map_copy() reports. */
     if (kw_name_rule(call->cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
         kw_copy_leaves_database(session, call->cmd, call->argv, call->argc))

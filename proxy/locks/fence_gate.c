@@ -96,10 +96,9 @@ static void reply_stale(struct kw_worker *worker, struct kw_request *req) {
 static bool write_holders(struct kw_worker *worker, struct kw_request *req, const char *reply, size_t len) {
     struct kw_str holders = {0};
     struct gate gate = read_gate(req);
-    const char *end = reply + len;
-    for (const char *at = memchr(reply, ':', len); at; at = memchr(at + 1, ':', (size_t)(end - at - 1))) {
-        kw_str_printf(&holders, "%.*s ", (int)strcspn(at + 1, "\r"), at + 1);
-    }
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    for (size_t left = kw_resp_take_array(&reader); left > 0; left--)
+        kw_str_printf(&holders, "%lld ", kw_resp_take_integer(&reader));
     gate.argv[GATE_HOLDERS] = (struct kw_arg){holders.data, holders.len};
     bool written = write_gate(worker, req, &gate);
     kw_str_deinit(&holders);

@@ -175,8 +175,7 @@ static const char *slot_error(const struct kw_call *call, const struct kw_plan *
     if (plan->kind == KW_PLAN_EXCLUSIVE) return "blocking commands and WATCH are not supported";
     if (plan->kind != KW_PLAN_FORWARD || plan->slot < 0) return "it has no key";
     /* With a hash tag, a script's other keys are assumed to have the same tag. A learned tag promises nothing. */
-    bool is_script = kw_name_rule_runs_script(kw_name_rule(call->cmd));
-    struct kw_arg first_key = is_script ? kw_patterns_strip_learned(call->argv[3]) : kw_arg_of("");
+    struct kw_arg first_key = runs_script(call->cmd) ? kw_patterns_strip_learned(call->argv[3]) : kw_arg_of("");
     if (!kw_slot_has_tag(first_key.data, first_key.len) && kw_cross_slot_may_leave_slot(call))
         return "it may use keys in other slots. Declare all its keys, and give them a common hash tag.";
     return kw_client_user_allows(call->cmd) ? NULL : "it is not allowed in scripts";

@@ -99,11 +99,6 @@ static void send_request(struct kw_lock_call *lock, const struct kw_arg *argv, s
     lock->call = kw_leader_send(worker->leader, &request);
 }
 
-/* Returns true if the client has disconnected and would never release a granted lock. */
-static bool is_disconnected(const struct kw_lock_call *lock) {
-    return lock->grants && kw_session_is_disconnected(lock->session);
-}
-
 /* Completes the client's command with `reply`. Closes the session first if `disconnected` is set. */
 static void finish(struct kw_lock_call *lock, const struct kw_str *reply, bool disconnected) {
     struct kw_session *session = lock->session;
@@ -144,7 +139,8 @@ static void rewind_wait(struct kw_lock_call *lock) {
 static bool on_reply(void *ctx, const char *reply, size_t len) {
     struct kw_lock_call *lock = ctx;
     struct kw_str text = {.data = (char *)reply, .len = len};
-    bool disconnected = is_disconnected(lock);
+    /* A client that has disconnected would never release the lock. */
+    bool disconnected = lock->grants && kw_session_is_disconnected(lock->session);
     unsigned *held = &lock->session->cold->keepalive_locks;
     if (lock->keepalive.argc && reply[0] == ':') ++*held;
     if (lock->releases && reply[0] != '-' && *held > 0) --*held;
@@ -279,12 +275,10 @@ void kw_lock_tick(struct kw_session *session) {
 
 static struct kw_lock_lease *add_lease(struct kw_session *session, const struct kw_lock_session *lock_session) {
     struct kw_session_cold *cold = kw_session_cold(session);
-    struct kw_lock_lease *lease = kw_calloc(1, sizeof(*lease));
-    lease->session = session;
+    struct kw_lock_lease *lease = kw_malloc(sizeof(*lease));
+    *lease = (struct kw_lock_lease){
+        .next = cold->leases, .session = session, .id = lock_session->id, .ttl_ms = lock_session->ttl_ms};
     if (lock_session->user) lease->user = kw_strdup(lock_session->user);
-    lease->id = lock_session->id;
-    lease->ttl_ms = lock_session->ttl_ms;
-    lease->next = cold->leases;
     cold->leases = lease;
     return lease;
 }

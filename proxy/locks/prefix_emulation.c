@@ -49,13 +49,6 @@ static bool may_acquire(const struct kw_command *cmd) {
     return false;
 }
 
-static bool find_text(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                      struct kw_str *text) {
-    struct kw_scripts *scripts = session->worker->server->scripts;
-    if (strcmp(cmd->name, "evalsha") != 0) return false;
-    return kw_scripts_find(scripts, argv[1].data, argv[1].len, kw_scripts_sequence(scripts), text);
-}
-
 /* Returns why the command cannot be sent, or NULL if it can. */
 static const char *rejection_reason(const struct kw_session *session, const struct kw_command *cmd,
                                     const struct kw_arg *argv, size_t argc) {
@@ -83,7 +76,9 @@ static void send_command(struct kw_command_call *call) {
     }
     args[head++] = (struct kw_arg){database, (size_t)len};
     memcpy(args + head, call->argv, call->argc * sizeof(*args));
-    if (find_text(call->session, call->cmd, call->argv, &text)) {
+    struct kw_scripts *scripts = call->session->worker->server->scripts;
+    if (strcmp(call->cmd->name, "evalsha") == 0 &&
+        kw_scripts_find(scripts, call->argv[1].data, call->argv[1].len, kw_scripts_sequence(scripts), &text)) {
         args[head] = (struct kw_arg){"EVAL", 4};
         args[head + 1] = (struct kw_arg){text.data, text.len};
     }
