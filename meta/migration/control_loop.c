@@ -299,12 +299,6 @@ static bool may_start_automatic(const struct kw_migration *mig) {
     return !mig->failover && !is_restoring && !kw_families_delay_slots(kw_migration_state(mig), NULL);
 }
 
-static void start_automatic(struct kw_migration *mig, const struct kw_migration_op *op) {
-    KW_ASSERT(!mig->busy && op->transfer_count > 0);
-    mig->busy = record(mig, op, NULL);
-    mig->automatic = op->transfers[0].slots;
-}
-
 /* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
 static void plan_affinity(struct kw_migration *mig) {
     struct kw_migration_op op = {0};
@@ -315,7 +309,8 @@ static void plan_affinity(struct kw_migration *mig) {
         !kw_migration_find_hold(mig->hold, kw_migration_map(mig), op.transfers)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");
-        start_automatic(mig, &op);
+        KW_ASSERT(!mig->busy && op.transfer_count > 0);
+        mig->busy = record(mig, &op, NULL);
     }
     kw_migration_op_deinit(&op);
 }
@@ -382,7 +377,6 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
     if (mig->op.step == KW_MIGRATION_ENDED) {
         mig->atomic_state.failures = 0;
         mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
-        mig->automatic = (struct kw_slot_set){0};
     }
     if (!is_unaffected(mig, &before)) {
         uint64_t quiet_ms = mig->progress.quiet_ms;

@@ -114,7 +114,6 @@ struct kw_migration {
     char hold[KW_MIGRATION_HOLD_SIZE]; /* see kw_migration_input */
     struct kw_migration_stall stall;
     struct kw_migration_peer *replying; /* the sender of the latest reply */
-    struct kw_slot_set automatic;       /* slots that are migrating automatically, for affinity */
     bool is_leader;
 };
 

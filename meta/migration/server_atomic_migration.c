@@ -335,7 +335,7 @@ static void check_subscribers(struct kw_migration *mig) {
 void kw_atomic_check(struct kw_migration *mig) {
     bool is_supported = kw_atomic_is_supported(mig->options.failover, kw_migration_map(mig), mig->from.id, mig->to.id);
     mig->fallback = is_supported ? KW_FALLBACK_NONE : KW_FALLBACK_RELEASE;
-    if (kw_slot_set_count(&mig->automatic)) fall_back(mig, KW_FALLBACK_AUTOMATIC);
+    if (mig->op.reason != KW_MIGRATION_REQUESTED) fall_back(mig, KW_FALLBACK_AUTOMATIC);
     if (mig->atomic_state.failures >= FAILURES_MAX) fall_back(mig, KW_FALLBACK_FAILURES);
     if (mig->fallback) return;
     send_action(mig, &mig->from, "status", on_ability);

@@ -105,7 +105,7 @@ static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *c
     unsigned database = kw_namespace_database_of(row[3]->str, row[3]->len);
     bool all_sized = keys <= kw_migration_max_measured(mig);
     if (all_sized && !large_bytes && bytes <= KW_MIGRATION_KEY_BYTES) kw_slot_set_add(&mig->sending.small, slot);
-    if (kw_slot_set_has(&mig->automatic, slot) && (database || large_bytes || keys > AUTOMATIC_KEYS_MAX)) {
+    if (mig->op.reason != KW_MIGRATION_REQUESTED && (database || large_bytes || keys > AUTOMATIC_KEYS_MAX)) {
         kw_slot_set_add(&mig->skipped, slot);
         snprintf(mig->why, sizeof(mig->why), "slot %u holds too much data to be migrated automatically", slot);
         return;
