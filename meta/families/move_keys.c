@@ -64,23 +64,22 @@ void kw_mover_end_change(struct kw_family_mover *mover) {
 
 /* ---- commands to the nodes */
 
-static void start_call(struct kw_node_command *call, const struct kw_family_mover *mover, const char *action) {
-    uint64_t change = kw_mover_version(mover, KW_FAMILIES_CHANGE);
-    kw_node_command_text(call, "KW.MOVE");
-    kw_node_command_text(call, action);
-    kw_node_command_number(call, (long long)(change ? change : kw_mover_version(mover, KW_FAMILIES_ROW)));
+static struct kw_node_command start_call(const struct kw_family_mover *mover, const char *action) {
+    struct kw_node_command call = {0};
+    unsigned long long change = kw_mover_version(mover, KW_FAMILIES_CHANGE);
+    kw_node_command_words(&call, "KW.MOVE %s %llu", action, change ? change : kw_mover_version(mover, KW_FAMILIES_ROW));
+    return call;
 }
 
 void kw_mover_send_state(struct kw_family_mover *mover, struct kw_family_shard *shard, enum kw_mover_phase phase,
                          const struct kw_families *to) {
     static const char *const names[] = {"settled", "scanning", "copying",   "draining",
                                         "frozen",  "cleaning", "discarding"};
-    struct kw_node_command call = {0};
     const struct kw_arg fields[] = {
         kw_arg_of(names[phase]), kw_families_encoded(phase == KW_NODES_SETTLED ? &kw_families_none : mover->from),
         kw_families_encoded(to), kw_mover_value(mover, KW_FAMILIES_ROW), kw_mover_value(mover, KW_FAMILIES_CHANGE)};
     shard->has_failed = false;
-    start_call(&call, mover, "SET");
+    struct kw_node_command call = start_call(mover, "SET");
     kw_node_command_number(&call, (long long)++mover->sent_states);
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) kw_node_command_arg(&call, fields[i].data, fields[i].len);
     kw_family_round_send(shard, &call, phase >= KW_NODES_FROZEN, NULL);
@@ -102,8 +101,7 @@ static void start_transfers(struct kw_family_mover *mover) {
     struct kw_node_command owners = {0};
     kw_family_round_append_owners(&mover->round, &owners);
     for (unsigned i = 0; i < mover->round.count; i++) {
-        struct kw_node_command call = {0};
-        start_call(&call, mover, "START");
+        struct kw_node_command call = start_call(mover, "START");
         kw_node_command_append(&call, &owners);
         kw_family_round_send(&mover->round.shards[i], &call, false, NULL);
     }
@@ -119,10 +117,9 @@ static void send_next(struct kw_family_mover *mover, unsigned gap_ms) {
     for (unsigned i = 0; i < round->count; i++) senders += !round->shards[i].progress.is_done;
     for (unsigned i = 0; i < round->count; i++) {
         struct kw_family_shard *shard = &round->shards[i];
-        struct kw_node_command call = {0};
         if (shard->has_failed && mover->stage >= KW_STAGE_CLEAN)
             kw_mover_send_state(mover, shard, mover->phase, mover->to);
-        start_call(&call, mover, "NEXT");
+        struct kw_node_command call = start_call(mover, "NEXT");
         kw_node_command_number(&call, has_transfers(mover)
                                           ? ROUND_BYTES / (senders && !shard->progress.is_done ? senders : round->count)
                                           : 0);
@@ -133,9 +130,8 @@ static void send_next(struct kw_family_mover *mover, unsigned gap_ms) {
 }
 
 static void send_apply(struct kw_family_mover *mover, unsigned gap_ms) {
-    struct kw_node_command prefix = {0};
     mover->step = KW_MOVER_APPLYING;
-    start_call(&prefix, mover, "APPLY");
+    struct kw_node_command prefix = start_call(mover, "APPLY");
     kw_family_round_apply(&mover->round, &prefix);
     kw_node_command_deinit(&prefix);
     if (mover->round.waiting)

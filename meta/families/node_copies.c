@@ -48,8 +48,7 @@ bool kw_mover_reconcile(struct kw_family_mover *mover) {
         kw_failover_query(mover->options.failover, shard->primary.id);
         if (!adopts || serial != newest) continue;
         mover->step = KW_MOVER_ADOPTING;
-        kw_node_command_text(&call, "KW.FAMILIES");
-        kw_node_command_text(&call, "0");
+        kw_node_command_words(&call, "KW.FAMILIES 0");
         kw_family_round_send(shard, &call, false, on_newer_families);
     }
     if (mover->round.waiting) mover->round.gap_ms = KW_MOVER_RETRY_MS;

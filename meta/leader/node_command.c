@@ -24,10 +24,19 @@ void kw_node_command_text(struct kw_node_command *command, const char *text) {
     kw_node_command_arg(command, text, strlen(text));
 }
 
+void kw_node_command_words(struct kw_node_command *command, const char *format, ...) {
+    char text[256];
+    va_list values;
+    va_start(values, format);
+    int len = vsnprintf(text, sizeof(text), format, values);
+    va_end(values);
+    KW_ASSERT(len > 0 && len < (int)sizeof(text));
+    for (const char *at = text; at <= text + len; at += strcspn(at, " ") + 1)
+        kw_node_command_arg(command, at, strcspn(at, " "));
+}
+
 void kw_node_command_number(struct kw_node_command *command, long long number) {
-    char text[24];
-    snprintf(text, sizeof(text), "%lld", number);
-    kw_node_command_text(command, text);
+    kw_node_command_words(command, "%lld", number);
 }
 
 void kw_node_command_append(struct kw_node_command *command, const struct kw_node_command *other) {

@@ -15,6 +15,8 @@ void kw_node_command_deinit(struct kw_node_command *command);
 void kw_node_command_arg(struct kw_node_command *command, const void *arg, size_t len);
 void kw_node_command_text(struct kw_node_command *command, const char *text);
 void kw_node_command_number(struct kw_node_command *command, long long number);
+/* Appends several arguments. Single spaces separate them, so they must not contain any. They may be empty. */
+void kw_node_command_words(struct kw_node_command *command, const char *format, ...) KW_PRINTF(2, 3);
 /* Appends all arguments of `other`. */
 void kw_node_command_append(struct kw_node_command *command, const struct kw_node_command *other);
 /* Sends the command as kw_control_link_command() does, and frees the command. */

@@ -56,13 +56,10 @@ void kw_parts_unstage(struct kw_migration *mig) {
 }
 
 void kw_parts_delete_copies(struct kw_migration *mig) {
-    const struct kw_slot_set *window = &mig->op.window;
     if (!kw_migration_probe(mig, &mig->to)->info.has_module) return;
     struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts, 0);
-    kw_node_command_text(&call, "DISCARD");
-    kw_node_command_text(&call, mig->from.id);
-    for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1))
-        kw_node_command_number(&call, slot);
+    kw_node_command_words(&call, "DISCARD %s", mig->from.id);
+    kw_migration_append_slots(&call, &mig->op.window);
     kw_migration_send_call(mig, &mig->to, &call, kw_migration_check_reply);
 }
 
@@ -116,11 +113,7 @@ static const char *mode_of(const struct kw_migration *mig) {
 
 static void apply(struct kw_migration *mig) {
     struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts, 0);
-    kw_node_command_text(&call, "APPLY");
-    kw_node_command_text(&call, mig->from.id);
-    kw_node_command_number(&call, mig->parts.slot);
-    kw_node_command_text(&call, mode_of(mig));
-    kw_node_command_text(&call, mig->parts.sent_id);
+    kw_node_command_words(&call, "APPLY %s %d %s %s", mig->from.id, mig->parts.slot, mode_of(mig), mig->parts.sent_id);
     mig->parts.source_us = kw_clock_us() - mig->step_started_us;
     kw_control_link_cork(mig->to.link, true);
     kw_migration_send_asking(mig, &call, on_applied);
@@ -181,9 +174,7 @@ void kw_parts_send(struct kw_migration *mig) {
         return;
     }
     struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_send_part);
-    kw_node_command_text(&call, mig->to.id);
-    kw_node_command_text(&call, mode_of(mig));
-    kw_node_command_number(&call, parts->slot);
+    kw_node_command_words(&call, "%s %s %d", mig->to.id, mode_of(mig), parts->slot);
     kw_node_command_arg(&call, kw_slot_tag((unsigned)parts->slot), KW_SLOT_TAG_LEN);
     kw_node_command_arg(&call, parts->ack.data, parts->ack.len);
     kw_node_command_number(&call, kw_migration_max_bytes(mig));

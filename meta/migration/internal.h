@@ -205,6 +205,7 @@ struct kw_node_command kw_migration_script(struct kw_migration *mig, struct kw_m
 /* Starts a script call whose first argument is the name of the backup key. */
 struct kw_node_command kw_migration_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
                                                  const char *script);
+void kw_migration_append_slots(struct kw_node_command *call, const struct kw_slot_set *slots);
 /* Sends a command as part of the step. */
 void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
                             kw_migration_reply_fn *fn);

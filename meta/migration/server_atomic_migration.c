@@ -199,8 +199,7 @@ static void read_list(struct kw_str *list, const redisReply *reply) {
 static bool on_dump(struct kw_migration *mig, const redisReply *reply) {
     struct kw_node_command call = {0};
     if (kw_redis_is(reply, REDIS_REPLY_STRING) && may_send(mig, &mig->to)) {
-        kw_node_command_text(&call, "FUNCTION");
-        kw_node_command_text(&call, "RESTORE");
+        kw_node_command_words(&call, "FUNCTION RESTORE");
         kw_node_command_arg(&call, reply->str, reply->len);
         kw_node_command_text(&call, "FLUSH");
         kw_migration_send_call(mig, &mig->to, &call, kw_migration_ignore_error);
@@ -254,9 +253,7 @@ static void compare_libraries(struct kw_migration *mig) {
 /* Loads the code on the target, or deletes the library if `code` is NULL. */
 static void repair_library(struct kw_migration *mig, const char *name, const char *code) {
     struct kw_node_command call = {0};
-    kw_node_command_text(&call, "FUNCTION");
-    kw_node_command_text(&call, code ? "LOAD" : "DELETE");
-    if (code) kw_node_command_text(&call, "REPLACE");
+    kw_node_command_words(&call, code ? "FUNCTION LOAD REPLACE" : "FUNCTION DELETE");
     kw_node_command_text(&call, code ? code : name);
     kw_migration_send_call(mig, &mig->to, &call, kw_migration_check_reply);
 }

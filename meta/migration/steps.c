@@ -212,8 +212,7 @@ void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *pe
     int len = vsnprintf(text, sizeof(text), format, values);
     va_end(values);
     KW_ASSERT(len > 0 && len < COMMAND_SIZE);
-    for (const char *at = text; at <= text + len; at += strcspn(at, " ") + 1)
-        kw_node_command_arg(&call, at, strcspn(at, " "));
+    kw_node_command_words(&call, "%s", text);
     kw_migration_send_call(mig, peer, &call, fn);
 }
 
@@ -227,11 +226,7 @@ static void set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, 
     for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) {
         struct kw_control_link *lane = peer->lanes[count++ % KW_MIGRATION_LANES];
         struct kw_node_command call = {0};
-        kw_node_command_text(&call, "CLUSTER");
-        kw_node_command_text(&call, "SETSLOT");
-        kw_node_command_number(&call, slot);
-        kw_node_command_text(&call, state);
-        kw_node_command_text(&call, id);
+        kw_node_command_words(&call, "CLUSTER SETSLOT %u %s %s", slot, state, id);
         send_on(uses_lanes && kw_control_link_is_up(lane) ? lane : peer->link, peer, &call, fn);
     }
     for (unsigned i = 0; uses_lanes && i < KW_MIGRATION_LANES; i++) kw_control_link_cork(peer->lanes[i], false);
@@ -260,12 +255,11 @@ struct kw_node_command kw_migration_script(struct kw_migration *mig, struct kw_m
     kw_str_append_text(&text, script);
     kw_node_command_arg(&call, text.data, text.len);
     kw_str_deinit(&text);
-    kw_node_command_text(&call, "0");
-    kw_node_command_number(&call, kw_deadline_us(node, mig->expire_ms + extra_ms));
+    kw_node_command_words(&call, "0 %lld", kw_deadline_us(node, mig->expire_ms + extra_ms));
     return call;
 }
 
-static void append_slots(struct kw_node_command *call, const struct kw_slot_set *slots) {
+void kw_migration_append_slots(struct kw_node_command *call, const struct kw_slot_set *slots) {
     for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
         kw_node_command_number(call, slot);
 }
@@ -507,7 +501,7 @@ static bool on_cleared(struct kw_migration *mig, const redisReply *reply) {
 
 static void clear(struct kw_migration *mig) {
     struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_clear);
-    append_slots(&call, &mig->op.window);
+    kw_migration_append_slots(&call, &mig->op.window);
     kw_migration_send_call(mig, &mig->from, &call, on_cleared);
 }
 
@@ -537,7 +531,7 @@ void kw_migration_claim_slots(struct kw_migration *mig) {
     }
     struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_take, 0);
     kw_node_command_text(&call, mig->to.id);
-    append_slots(&call, &mig->op.window);
+    kw_migration_append_slots(&call, &mig->op.window);
     kw_migration_send_call(mig, &mig->to, &call, on_taken);
 }
 
