@@ -142,6 +142,8 @@ bool kw_failover_lacks_module(const struct kw_failover *failover, const char *id
 
 /* Refreshes that view, unless a refresh is already pending. */
 void kw_failover_query(struct kw_failover *failover, const char *id);
+/* Returns true if the node has reached this position in that view. Otherwise, refreshes the view. */
+bool kw_failover_poll_position(struct kw_failover *failover, const char *id, const struct kw_replication_position *at);
 
 /* Publishes cluster-wide through any connected Redis node. The message is dropped if there is none. */
 void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);

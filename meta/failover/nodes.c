@@ -45,6 +45,13 @@ void kw_failover_query(struct kw_failover *failover, const char *id) {
     if (probe && !probe->queried_ms) kw_prober_query(failover->prober, id);
 }
 
+bool kw_failover_poll_position(struct kw_failover *failover, const char *id, const struct kw_replication_position *at) {
+    const struct kw_probe *probe = kw_failover_probe(failover, id);
+    if (probe && strcmp(probe->info.replid, at->replid) == 0 && probe->info.offset >= at->offset) return true;
+    kw_failover_query(failover, id);
+    return false;
+}
+
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                         int argc, const char **argv) {
     return failover && failover->prober ? kw_prober_command(failover->prober, id, fn, ctx, argc, argv, NULL)

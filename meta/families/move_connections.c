@@ -170,12 +170,7 @@ bool kw_family_round_is_confirmed(struct kw_family_round *round) {
         bool lags = false;
         for (const struct kw_map_node *node = map->nodes; primary >= 0 && node < map->nodes + map->node_count; node++) {
             if (node->primary || node->primary_index != primary || node->sync < KW_SYNC_JOINING) continue;
-            const struct kw_probe *probe = kw_failover_probe(round->failover, node->id);
-            if (probe && strcmp(probe->info.replid, shard->unconfirmed.replid) == 0 &&
-                probe->info.offset >= shard->unconfirmed.offset)
-                continue;
-            kw_failover_query(round->failover, node->id);
-            lags = true;
+            lags |= !kw_failover_poll_position(round->failover, node->id, &shard->unconfirmed);
         }
         if (!lags) shard->unconfirmed.replid[0] = '\0';
         is_confirmed &= !lags;

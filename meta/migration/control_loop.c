@@ -410,7 +410,7 @@ static void load_failover(struct kw_migration *mig) {
 void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
     if (is_leader != mig->is_leader) {
         mig->is_leader = is_leader;
-        kw_str_clear(&mig->atomic_state.libraries);
+        kw_args_deinit(&mig->atomic_state.libraries);
         kw_pace_begin(&mig->pace, kw_clock_us());
         kw_migration_reset_progress(mig); /* the previous leader may have commands in flight */
         mig->progress.quiet_ms = kw_clock_ms() + KW_MIGRATION_EXPIRE_MAX_MS;
@@ -429,8 +429,8 @@ static void destroy(void *owner) {
     kw_str_deinit(&mig->parts.ack);
     for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_node_command_deinit(&mig->sending.parts[i]);
     kw_node_command_deinit(&mig->repairs);
-    kw_str_deinit(&mig->atomic_state.libraries);
-    kw_str_deinit(&mig->atomic_state.latest);
+    kw_args_deinit(&mig->atomic_state.libraries);
+    kw_args_deinit(&mig->atomic_state.latest);
     kw_migration_op_deinit(&mig->op);
     KW_ASSERT(mig->migrator->open_tasks > 0);
     if (--mig->migrator->open_tasks > 0) return;

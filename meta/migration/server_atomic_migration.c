@@ -166,30 +166,22 @@ static void fall_back(struct kw_migration *mig, enum kw_migration_fallback reaso
  * the snapshot, so they are compared again afterward. Keyway's own libraries may differ, because any shard's copy will
  * do (see kw_families_reload() in the module).
  *
- * A list of libraries is kept as NAME, CODE, NAME, CODE ..., each with a terminating NUL.
+ * A list of libraries is kept as NAME, CODE, NAME, CODE ...
  */
 
-static const char *next_text(const char *text) {
-    return text + strlen(text) + 1;
-}
-
 /* Returns the code of a library, or NULL. */
-static const char *find_code(const struct kw_str *list, const char *name) {
-    for (size_t at = 0; at < list->len;) {
-        const char *code = next_text(list->data + at);
-        if (strcmp(list->data + at, name) == 0) return code;
-        at = (size_t)(next_text(code) - list->data);
+static const char *find_code(const struct kw_args *list, const char *name) {
+    for (size_t i = 0; i < list->argc; i += 2) {
+        if (kw_arg_equals(list->argv[i], name)) return list->argv[i + 1].data;
     }
     return NULL;
 }
 
-static void read_list(struct kw_str *list, const redisReply *reply) {
-    kw_str_clear(list);
-    for (size_t i = 0; reply && i < reply->elements; i++) {
-        const char *name = kw_redis_map_string(reply->element[i], "library_name");
-        const char *code = kw_redis_map_string(reply->element[i], "library_code");
-        kw_str_append(list, name, strlen(name) + 1);
-        kw_str_append(list, code, strlen(code) + 1);
+static void read_list(struct kw_args *list, const redisReply *reply) {
+    kw_args_deinit(list);
+    KW_REDIS_FOREACH (library, reply) {
+        kw_args_add_text(list, kw_redis_map_string(library, "library_name"));
+        kw_args_add_text(list, kw_redis_map_string(library, "library_code"));
     }
 }
 
@@ -236,14 +228,14 @@ static bool on_source_before(struct kw_migration *mig, const redisReply *reply) 
     bool ok = reply && kw_migration_can_continue(mig, &mig->to);
     if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) fall_back(mig, KW_FALLBACK_UNABLE);
     read_list(&mig->atomic_state.libraries, reply);
-    if (ok && mig->atomic_state.libraries.len)
+    if (ok && mig->atomic_state.libraries.argc)
         kw_migration_command(mig, &mig->to, on_target_before, "FUNCTION LIST WITHCODE");
     return ok;
 }
 
 /* Falls back if a job would overwrite a function library on the target with different code. */
 static void compare_libraries(struct kw_migration *mig) {
-    kw_str_clear(&mig->atomic_state.libraries);
+    kw_args_deinit(&mig->atomic_state.libraries);
     if (!kw_migration_is_valkey(mig, &mig->from))
         kw_migration_command(mig, &mig->from, on_source_before, "FUNCTION LIST WITHCODE");
 }
@@ -280,7 +272,7 @@ static bool on_source_after(struct kw_migration *mig, const redisReply *reply) {
 
 /* Repeats changes to the libraries that the job's snapshot has undone on the target. */
 static void repair_libraries(struct kw_migration *mig) {
-    if (mig->atomic_state.libraries.len)
+    if (mig->atomic_state.libraries.argc)
         kw_migration_command(mig, &mig->from, on_source_after, "FUNCTION LIST WITHCODE");
 }
 
@@ -516,12 +508,11 @@ static void supervise_job(struct kw_migration *mig) {
 static void watch_job(struct kw_migration *mig) {
     struct kw_atomic_window *window = &mig->atomic_state.window;
     enum kw_atomic_job_state source = window->source.state, target = window->target.state;
-    if (is_interrupted(mig) || source == KW_JOB_FAILED || target == KW_JOB_FAILED) {
+    bool runs = source == KW_JOB_RUNNING || target == KW_JOB_RUNNING;
+    if (is_interrupted(mig) || source == KW_JOB_FAILED || target == KW_JOB_FAILED || (window->started && !runs)) {
         cancel_job(mig, NULL);
-    } else if (source == KW_JOB_RUNNING || target == KW_JOB_RUNNING) {
+    } else if (runs) {
         supervise_job(mig);
-    } else if (window->started) {
-        cancel_job(mig, NULL);
     } else {
         start_job(mig);
     }
@@ -561,12 +552,8 @@ static bool is_deletion_replicated(struct kw_migration *mig) {
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->nodes[i].primary_index != source || (int)i == source) continue;
         replicas++;
-        if (map->nodes[i].sync == KW_SYNC_OUT) continue;
-        const struct kw_probe *probe = kw_failover_probe(mig->options.failover, map->nodes[i].id);
-        if (probe && strcmp(probe->info.replid, deletion->replid) == 0 && probe->info.offset >= deletion->offset)
-            continue;
-        kw_failover_query(mig->options.failover, map->nodes[i].id);
-        all = false;
+        if (map->nodes[i].sync != KW_SYNC_OUT)
+            all &= kw_failover_poll_position(mig->options.failover, map->nodes[i].id, deletion);
     }
     if (all || window->deleted_on >= replicas) return true; /* the leader may be unable to reach a member */
     kw_migration_record_stall(mig, false,

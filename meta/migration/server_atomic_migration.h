@@ -7,7 +7,7 @@
  */
 #pragma once
 
-#include "base/str.h"
+#include "base/arg.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/topology/topology.h"
 
@@ -50,9 +50,9 @@ struct kw_atomic_window {
 
 struct kw_atomic_state {
     struct kw_atomic_window window;
-    unsigned failures;               /* windows that have failed in a row */
-    bool subscribed;                 /* a proxy collects notifications from the target */
-    struct kw_str libraries, latest; /* owned; the source's function libraries before and after the job */
+    unsigned failures;                /* windows that have failed in a row */
+    bool subscribed;                  /* a proxy collects notifications from the target */
+    struct kw_args libraries, latest; /* owned; the source's function libraries before and after the job */
 };
 
 /* Returns true if the shards of these two primaries run a release with atomic migration. Needs no step. */
