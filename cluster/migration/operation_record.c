@@ -1,6 +1,6 @@
 /*
  * Formats, parses and updates migration records: "move STEP total=N moved=N left=N keys=N [cancelled=yes] [paused=yes]
- * [large=yes] [auto=REASON] [fallback=REASON] [id=N] [window=SLOTS] [blocking=BYTES]
+ * [auto=REASON] [fallback=REASON] [id=N] [window=SLOTS] [blocking=BYTES]
  * [FROM>TO:SLOTS [also=STEP:BYTES:SLOTS] ...] [why=...]". `also` is the window of a transfer other than the first.
  * `why` is last. Unknown fields are ignored.
  */
@@ -111,8 +111,8 @@ struct kw_migration_transfer *kw_migration_op_add(struct kw_migration_op *op, co
     op->transfers = kw_realloc(op->transfers, (op->transfer_count + 1) * sizeof(*op->transfers));
     struct kw_migration_transfer *transfer = &op->transfers[op->transfer_count++];
     *transfer = (struct kw_migration_transfer){0};
-    snprintf(transfer->from, sizeof(transfer->from), "%s", from);
-    snprintf(transfer->to, sizeof(transfer->to), "%s", to);
+    memcpy(transfer->from, from, strnlen(from, KW_TOPO_ID_LEN));
+    memcpy(transfer->to, to, strnlen(to, KW_TOPO_ID_LEN));
     return transfer;
 }
 
@@ -173,12 +173,9 @@ static bool parse_slots(struct kw_slot_set *set, struct kw_arg text) {
 }
 
 static bool parse_transfer(struct kw_migration_op *op, struct kw_arg field) {
-    char from[KW_TOPO_ID_LEN + 1] = "", to[KW_TOPO_ID_LEN + 1] = "";
-    size_t head = 2 * KW_TOPO_ID_LEN + 2;
-    if (field.len <= head || field.data[KW_TOPO_ID_LEN] != '>' || field.data[head - 1] != ':') return false;
-    memcpy(from, field.data, KW_TOPO_ID_LEN);
-    memcpy(to, field.data + KW_TOPO_ID_LEN + 1, KW_TOPO_ID_LEN);
-    return parse_slots(&kw_migration_op_add(op, from, to)->slots, (struct kw_arg){field.data + head, field.len - head});
+    struct kw_arg from = kw_arg_cut(&field, '>'), to = kw_arg_cut(&field, ':');
+    if (from.len != KW_TOPO_ID_LEN || to.len != KW_TOPO_ID_LEN || field.len == 0) return false;
+    return parse_slots(&kw_migration_op_add(op, from.data, to.data)->slots, field);
 }
 
 static bool parse_step(enum kw_migration_step *step, struct kw_arg name) {

@@ -31,27 +31,15 @@ void kw_slot_set_print(struct kw_str *out, const struct kw_slot_set *set) {
     }
 }
 
-static const char *parse_slot(const char *at, const char *end, size_t *number) {
-    *number = kw_digits(at, end);
-    while (at < end && *at >= '0' && *at <= '9') at++;
-    return *number < KW_SLOT_COUNT ? at : NULL;
-}
-
 const char *kw_slot_set_parse(struct kw_slot_set *set, const char *at, const char *end) {
+    struct kw_arg ranges = kw_arg_cut(&(struct kw_arg){at, (size_t)(end - at)}, ' ');
     *set = (struct kw_slot_set){0};
-    while (at < end && *at != ' ') {
-        size_t first, last;
-        at = parse_slot(at, end, &first);
-        if (!at) return NULL;
-        last = first;
-        if (at < end && *at == '-') at = parse_slot(at + 1, end, &last);
-        if (!at || last < first) return NULL;
+    while (ranges.len > 0) {
+        struct kw_arg range = kw_arg_cut(&ranges, ','), high = range, low = kw_arg_cut(&high, '-');
+        uint64_t first, last;
+        if (low.len == range.len) high = low;
+        if (!kw_arg_uint(high, KW_SLOT_COUNT - 1, &last) || !kw_arg_uint(low, last, &first)) return NULL;
         for (; first <= last; first++) kw_slot_set_add(set, (unsigned)first);
-        if (at < end && *at == ',') {
-            at++;
-        } else if (at < end && *at != ' ') {
-            return NULL;
-        }
     }
-    return at;
+    return ranges.data;
 }

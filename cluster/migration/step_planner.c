@@ -36,8 +36,7 @@ static void wait_for(struct kw_migration_next *next, uint64_t ms, const char *wh
 }
 
 static void finish(struct kw_migration_next *next, const char *why) {
-    next->action = KW_MIGRATION_FINISH;
-    next->why = why;
+    *next = (struct kw_migration_next){.action = KW_MIGRATION_FINISH, .why = why};
 }
 
 /* Plans the next window while no slot is open. */

@@ -145,21 +145,16 @@ static void submit(struct kw_api_call *call, const struct kw_migration_op *op, u
     kw_str_deinit(&text);
 }
 
-/* Returns true after writing an error if a target would ignore the locks of cross-slot writes. */
-static bool reject_target_without_module(struct kw_api_call *call, const struct plan *plan) {
+/* Rejects the plan if a target would ignore the locks of cross-slot writes. */
+static void show_or_submit(struct kw_api_call *call, const struct plan *plan) {
     for (unsigned i = 0; i < plan->op.transfer_count; i++) {
         if (!kw_failover_lacks_module(call->api->failover, plan->op.transfers[i].to)) continue;
         const struct kw_probe *target = kw_failover_probe(call->api->failover, plan->op.transfers[i].to);
         kw_str_resp_error(call->out,
                           "ERR cannot migrate slots to %s:%u, because it has not loaded the Keyway module. %s",
                           target->host, target->port, KW_MODULE_FIX);
-        return true;
+        return;
     }
-    return false;
-}
-
-static void show_or_submit(struct kw_api_call *call, const struct plan *plan) {
-    if (reject_target_without_module(call, plan)) return;
     if (plan->dry_run) {
         reply_plan(call, plan);
     } else if (plan->op.transfer_count == 0) {

@@ -71,17 +71,13 @@ static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *pee
         snprintf(peer->id, sizeof(peer->id), "%s", id);
         if (index >= 0) peer->link = new_link(mig, &map->nodes[index], false);
     }
-    if (index < 0 || peer->lanes[0] || !mig->fallback || mig->op.total < KW_MIGRATION_LANES ||
-        !kw_migration_is_valkey(mig, peer))
-        return;
-    for (unsigned i = 0; i < KW_MIGRATION_LANES; i++) peer->lanes[i] = new_link(mig, &map->nodes[index], true);
-}
-
-/* A large key delays the replies, and a repair reads it from the source. */
-static void set_link_limits(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
-    if (!peer->link) return;
+    if (index < 0) return;
+    /* A large key delays the replies, and a repair reads it from the source. */
     kw_control_link_set_limits(peer->link, COMMAND_TIMEOUT_MS + kw_migration_block_ms(mig->op.large_bytes),
                                REPLY_MAX + (size_t)mig->op.large_bytes);
+    if (peer->lanes[0] || !mig->fallback || mig->op.total < KW_MIGRATION_LANES || !kw_migration_is_valkey(mig, peer))
+        return;
+    for (unsigned i = 0; i < KW_MIGRATION_LANES; i++) peer->lanes[i] = new_link(mig, &map->nodes[index], true);
 }
 
 static bool is_up(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
@@ -119,7 +115,7 @@ static void on_recorded(void *ctx, int code, const struct kw_record_result *resu
 static bool record(struct kw_migration *mig, const struct kw_migration_op *op, const struct kw_map *map) {
     struct kw_str text = {0};
     kw_migration_op_print(&text, op);
-    uint64_t expect = mig->op_version ? mig->op_version : KW_EXPECT_ABSENT;
+    uint64_t expect = mig->migrator->op_version ? mig->migrator->op_version : KW_EXPECT_ABSENT;
     struct kw_record put = kw_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, expect);
     bool sent = kw_task_submit(&mig->task, &put, map, kw_migration_map(mig)->version, on_recorded, mig) == 0;
     kw_str_deinit(&text);
@@ -319,15 +315,13 @@ static void evaluate(uv_timer_t *timer) {
     struct kw_migration *mig = timer->data;
     mig->sending.awaits_target = false;
     if (!mig->is_leader || mig->busy || mig->task.closing) return;
-    const struct kw_migration_op *op = mig->op_version ? &mig->op : NULL;
-    bool runs = op && op->step != KW_MIGRATION_ENDED && op->transfer_count > 0;
+    const struct kw_migration_op *op = &mig->op;
+    bool runs = op->step != KW_MIGRATION_ENDED && op->transfer_count > 0;
     struct kw_migration_next next;
     if (mig->reconnected && (mig->progress.begun || mig->progress.staged)) kw_migration_reset_progress(mig);
     mig->reconnected = false;
     connect_peer(mig, &mig->from, runs ? source_of(mig) : NULL);
     connect_peer(mig, &mig->to, runs ? op->transfers[0].to : NULL);
-    set_link_limits(mig, &mig->from);
-    set_link_limits(mig, &mig->to);
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
     struct kw_migration_input world = {
         .now_ms = kw_clock_ms(),
@@ -341,7 +335,7 @@ static void evaluate(uv_timer_t *timer) {
         .formats_differ = runs && op->step == KW_MIGRATION_READY && formats_differ(mig),
         .hold = runs ? kw_migration_find_hold(mig->hold, kw_migration_map(mig), op->transfers) : NULL,
         .owned = runs && target_owns(mig),
-        .failover = mig->failover != 0,
+        .failover = mig->failover,
         .target_failover = mig->failover && kw_migration_is_replaced(mig, &mig->to),
         .pause_ms = kw_pace_wait_ms(&mig->pace, kw_clock_us()),
         .progress = mig->progress,
@@ -368,7 +362,6 @@ static bool is_unaffected(const struct kw_migration *mig, const struct kw_migrat
 void kw_migration_load(struct kw_migration *mig, int transfer) {
     struct kw_migration_op before = mig->op;
     mig->op = (struct kw_migration_op){.step = KW_MIGRATION_ENDED};
-    mig->op_version = mig->migrator->op_version;
     if (transfer >= 0) {
         kw_migration_op_copy(&mig->op, &mig->migrator->op);
         kw_migration_op_focus(&mig->op, (unsigned)transfer);
@@ -379,8 +372,7 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
         mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
     }
     if (!is_unaffected(mig, &before)) {
-        uint64_t quiet_ms = mig->progress.quiet_ms;
-        mig->progress = (struct kw_migration_progress){.quiet_ms = quiet_ms};
+        mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
         mig->phase_started_ms = kw_clock_ms();
         mig->stall = (struct kw_migration_stall){0};
         mig->atomic_state.window = (struct kw_atomic_window){0};
@@ -402,9 +394,9 @@ static void load_failover(struct kw_migration *mig) {
     bool exists = kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
     if (exists && kw_failover_op_parse(&op, item.value, item.value_len))
         exists = !kw_handover_blocks_failover(state, &op);
-    if (exists != (mig->failover != 0)) kw_migration_reset_progress(mig);
+    if (exists != mig->failover) kw_migration_reset_progress(mig);
     if (exists && !mig->failover) kw_atomic_on_failover(mig);
-    mig->failover = exists ? item.version : 0;
+    mig->failover = exists;
 }
 
 void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {

@@ -22,6 +22,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "cluster/redis_reply.h"
 #include "meta/migration/internal.h"
 
 enum {
@@ -33,16 +34,7 @@ enum {
 };
 
 /* The replies of lock.lua and send.lua. */
-enum {
-    LOCKED_NEXT_SLOT,
-    LOCKED_BYTES,
-    LOCKED_TOO_LARGE,
-    LOCKED_LARGEST,
-    LOCKED_SLOTS,
-    LOCKED_KEYS,
-    LOCKED_NEEDS_PARTS,
-    LOCKED_FIELDS
-};
+enum { NEXT_SLOT, BATCH_BYTES, TOO_LARGE, LARGEST, LOCKED_SLOTS, LOCKED_KEYS, NEEDS_PARTS, LOCKED_FIELDS };
 enum { SENT_KEYS, SENT_EXPIRIES, SENT_NAMES, SENT_FAILURE, SENT_FIELDS };
 
 static bool is_array(const redisReply *reply, size_t elements) {
@@ -50,9 +42,7 @@ static bool is_array(const redisReply *reply, size_t elements) {
 }
 
 static bool on_setting(struct kw_migration *mig, const redisReply *reply) {
-    const char *value =
-        is_array(reply, 1) && is_array(reply->element[0], 2) ? reply->element[0]->element[1]->str : NULL;
-    mig->sending.stops_compression = value && strcmp(value, "yes") == 0;
+    mig->sending.stops_compression = kw_redis_text_is(kw_redis_at(kw_redis_at(reply, 0), 1), "yes");
     return reply != NULL;
 }
 
@@ -217,12 +207,14 @@ void kw_migration_send_keys(struct kw_migration *mig) {
 
 /* ---- LOCK and UNLOCK */
 
-static void record_locked(struct kw_migration *mig, redisReply *const *locked) {
+static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
+    if (!kw_migration_check_reply(mig, reply) || !is_array(reply, LOCKED_FIELDS)) return false;
+    redisReply *const *locked = reply->element;
     struct kw_migration_sending *sending = &mig->sending;
     const redisReply *slots = locked[LOCKED_SLOTS], *keys = locked[LOCKED_KEYS];
-    sending->next_slot = (unsigned)locked[LOCKED_NEXT_SLOT]->integer;
-    sending->bytes = locked[LOCKED_BYTES]->integer;
-    sending->largest_bytes = locked[LOCKED_LARGEST]->integer;
+    sending->next_slot = (unsigned)locked[NEXT_SLOT]->integer;
+    sending->bytes = locked[BATCH_BYTES]->integer;
+    sending->largest_bytes = locked[LARGEST]->integer;
     sending->batch = (struct kw_slot_set){0};
     sending->part_count = sending->parts_sent = 0;
     for (size_t i = 0, at = 0; i < slots->elements && at < keys->elements; i++) {
@@ -235,21 +227,16 @@ static void record_locked(struct kw_migration *mig, redisReply *const *locked) {
     }
     mig->confirmed = sending->part_count > 0;
     mig->progress.empty = kw_slot_set_next(&mig->op.window, sending->next_slot) == KW_SLOT_COUNT;
-    mig->progress.unconfirmed = mig->progress.empty;                                       /* covers the last UNLOCK */
-    mig->progress.large_bytes = 2 * (unsigned long long)locked[LOCKED_TOO_LARGE]->integer; /* room to grow */
-    if (!mig->confirmed && locked[LOCKED_NEEDS_PARTS]->integer) {
+    mig->progress.unconfirmed = mig->progress.empty;                                /* covers the last UNLOCK */
+    mig->progress.large_bytes = 2 * (unsigned long long)locked[TOO_LARGE]->integer; /* room to grow */
+    if (!mig->confirmed && locked[NEEDS_PARTS]->integer) {
         mig->parts.slot = (int)(sending->next_slot % KW_SLOT_COUNT);
         mig->parts.has_ack = false;
         mig->progress.copy = KW_COPY_RUNNING;
     }
     kw_migration_record_work(mig, 0);
     if (!mig->confirmed) adapt_slot_count(mig);
-}
-
-static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_check_reply(mig, reply) && is_array(reply, LOCKED_FIELDS);
-    if (ok) record_locked(mig, reply->element);
-    return ok;
+    return true;
 }
 
 /* See lua/scripts/migration/lock.lua for the arguments. */

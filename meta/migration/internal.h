@@ -83,8 +83,7 @@ struct kw_migration {
     struct kw_migrator *migrator; /* the owner */
     struct kw_migration_options options;
     struct kw_migration_op op;         /* owned; the record with this transfer in front, or ENDED if it has none */
-    uint64_t op_version;               /* version of its record; 0: none */
-    uint64_t failover;                 /* version of the failover's record; 0 if none runs, or it waits for us */
+    bool failover;                     /* one is running, and does not wait for us */
     struct kw_migration_peer from, to; /* of the first transfer */
     struct kw_migration_progress progress;
     struct kw_migration_next step;                   /* the step in progress */
@@ -121,7 +120,7 @@ struct kw_migration {
 struct kw_migrator {
     struct kw_migration sources[KW_MIGRATION_SOURCES_MAX];
     struct kw_migration_op op; /* owned; as recorded, or ENDED */
-    uint64_t op_version;
+    uint64_t op_version;       /* of its record; 0: none */
     struct kw_affinity_table affinity;
     unsigned open_tasks;
 };

@@ -96,20 +96,19 @@ static bool is_migrate_connection(const char *line, size_t len) {
 
 /* The rest of the failed batch may still be in the network. It would undo the repair, and overwrite later writes. */
 static bool on_clients(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_STRING &&
-              kw_migration_can_continue(mig, &mig->to);
-    if (ok) {
-        kw_control_link_cork(mig->to.link, true);
-        for (struct kw_arg rest = {reply->str, reply->len}; rest.len > 0;) {
-            struct kw_arg line = kw_arg_cut(&rest, '\n');
-            if (is_migrate_connection(line.data, line.len))
-                kw_migration_command(mig, &mig->to, kw_migration_check_reply, "CLIENT KILL ID %llu",
-                                     strtoull(line.data + strlen("id="), NULL, 10));
-        }
-        import_and_repair(mig);
-        kw_control_link_cork(mig->to.link, false);
+    if (!kw_migration_check_reply(mig, reply) || reply->type != REDIS_REPLY_STRING ||
+        !kw_migration_can_continue(mig, &mig->to))
+        return false;
+    kw_control_link_cork(mig->to.link, true);
+    for (struct kw_arg rest = {reply->str, reply->len}; rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (is_migrate_connection(line.data, line.len))
+            kw_migration_command(mig, &mig->to, kw_migration_check_reply, "CLIENT KILL ID %llu",
+                                 strtoull(line.data + strlen("id="), NULL, 10));
     }
-    return ok;
+    import_and_repair(mig);
+    kw_control_link_cork(mig->to.link, false);
+    return true;
 }
 
 /* Keeps out an earlier batch that has yet to connect (module/migration_guards.c). Then closes the connections of the

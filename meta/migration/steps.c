@@ -125,11 +125,6 @@ static void reply_done(struct kw_migration *mig, bool ok) {
     kw_task_unref(&mig->task);
 }
 
-/* Returns true if the error only means that the change was already made. */
-static bool is_harmless(const redisReply *reply) {
-    return strstr(reply->str, "already the owner") != NULL;
-}
-
 /* Keeps the first error of a step, because later ones are usually its consequence. */
 static void record_rejection(struct kw_migration *mig, const redisReply *error) {
     const struct kw_probe *probe = mig->task.closing || !mig->replying ? NULL : kw_migration_probe(mig, mig->replying);
@@ -148,7 +143,8 @@ static void extend_expiry(struct kw_migration *mig) {
 
 bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply) {
     static struct kw_log_limit limit;
-    if (!reply || reply->type != REDIS_REPLY_ERROR || is_harmless(reply)) return reply != NULL;
+    if (!kw_redis_is(reply, REDIS_REPLY_ERROR)) return reply != NULL;
+    if (strstr(reply->str, "already the owner")) return true; /* the change was already made */
     if (kw_module_is_rejection(reply->str)) {
         mig->step_rejected = true;
         kw_migration_record_stall(mig, false, locked_reason);
@@ -164,15 +160,10 @@ bool kw_migration_ignore_error(struct kw_migration *mig KW_UNUSED, const redisRe
     return reply != NULL;
 }
 
-/* Counts an outstanding reply, or fails the step if sending failed. */
-static void expect_reply(struct kw_migration *mig, int err) {
+static void expect_reply(struct kw_migration *mig) {
     KW_ASSERT(mig->waiting > 0);
-    if (err) {
-        mig->step_ok = false;
-    } else {
-        mig->task.refs++;
-        mig->waiting++;
-    }
+    mig->task.refs++;
+    mig->waiting++;
 }
 
 /* Remembers the recipient of a command, so that an error can name the node. */
@@ -192,9 +183,12 @@ static void send_on(struct kw_control_link *link, struct kw_migration_peer *peer
                     kw_migration_reply_fn *fn) {
     struct sent_command *sent = kw_calloc(1, sizeof(*sent));
     *sent = (struct sent_command){peer, fn};
-    int err = kw_node_command_send(call, link, on_command_reply, sent);
-    if (err) kw_free(sent);
-    expect_reply(peer->migration, err);
+    if (kw_node_command_send(call, link, on_command_reply, sent) == 0) {
+        expect_reply(peer->migration);
+    } else {
+        kw_free(sent);
+        peer->migration->step_ok = false;
+    }
 }
 
 void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
@@ -426,7 +420,7 @@ static void query_members(struct kw_migration *mig, struct kw_migration_peer *pe
         if (kw_failover_command(mig->options.failover, map->nodes[i].id, on_member_offset, peer, 2, argv))
             mig->confirmed = false;
         else
-            expect_reply(mig, 0);
+            expect_reply(mig);
     }
 }
 
@@ -442,32 +436,28 @@ static bool awaits_laggard(const struct kw_migration *mig, const struct kw_migra
 
 static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_peer *peer = mig->replying;
-    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER && !mig->task.closing;
-    if (ok) {
-        if (peer == &mig->to)
-            mig->sending.keeps_values = peer->replicas > 0 || kw_migration_count_replicas(mig, peer, true) > 0;
-        if (reply->integer >= wanted_replicas(mig, peer))
-            peer->lagging_ms = 0;
-        else if (!peer->lagging_ms)
-            peer->lagging_ms = kw_clock_ms();
-        if (reply->integer < kw_migration_count_replicas(mig, peer, true) || awaits_laggard(mig, peer))
-            mig->confirmed = false;
-        else if (reply->integer < peer->replicas || reply->integer < kw_migration_count_replicas(mig, peer, false))
-            query_members(mig, peer);
-    }
-    return ok;
+    if (!kw_migration_check_reply(mig, reply) || reply->type != REDIS_REPLY_INTEGER || mig->task.closing) return false;
+    long long members = kw_migration_count_replicas(mig, peer, true);
+    if (peer == &mig->to) mig->sending.keeps_values = peer->replicas > 0 || members > 0;
+    if (reply->integer >= wanted_replicas(mig, peer))
+        peer->lagging_ms = 0;
+    else if (!peer->lagging_ms)
+        peer->lagging_ms = kw_clock_ms();
+    if (reply->integer < members || awaits_laggard(mig, peer))
+        mig->confirmed = false;
+    else if (reply->integer < peer->replicas || reply->integer < kw_migration_count_replicas(mig, peer, false))
+        query_members(mig, peer);
+    return true;
 }
 
 static bool on_touched(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_peer *peer = mig->replying;
     struct kw_node_info info;
-    bool ok = kw_migration_check_reply(mig, reply) && parse_info(&info, reply);
-    if (ok) {
-        if (!peer->offset) peer->offset = info.offset;
-        memcpy(peer->replid, info.replid, sizeof(peer->replid));
-        peer->replicas = info.replicas;
-    }
-    return ok;
+    if (!kw_migration_check_reply(mig, reply) || !parse_info(&info, reply)) return false;
+    if (!peer->offset) peer->offset = info.offset;
+    memcpy(peer->replid, info.replid, sizeof(peer->replid));
+    peer->replicas = info.replicas;
+    return true;
 }
 
 /* Since Redis 7.2, WAIT covers only the writes of its own connection, so a write precedes it. */
@@ -477,10 +467,8 @@ static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
     if (peer == &mig->to && mig->progress.empty && mig->progress.batch == KW_BATCH_NONE) kw_parts_delete_copies(mig);
     struct kw_node_command call = kw_migration_spare_script(mig, peer, kw_lua_migration_touch);
     kw_node_command_text(&call, peer == &mig->to ? "target" : "source");
-    if (peer == &mig->to)
-        kw_migration_send_asking(mig, &call, on_touched);
-    else
-        kw_migration_send_call(mig, peer, &call, on_touched);
+    if (peer == &mig->to) kw_migration_command(mig, peer, kw_migration_check_reply, "ASKING");
+    kw_migration_send_call(mig, peer, &call, on_touched);
     long long members = kw_migration_count_replicas(mig, peer, true), wanted = wanted_replicas(mig, peer);
     if (wanted < members || (peer->lagging_ms && !awaits_laggard(mig, peer))) wanted = members;
     kw_migration_command(mig, peer, on_waited, "WAIT %lld %d", wanted, WAIT_MS);
@@ -539,16 +527,15 @@ void kw_migration_claim_slots(struct kw_migration *mig) {
 static bool on_epoch(struct kw_migration *mig, const redisReply *reply) {
     struct kw_topo_view *view = kw_migration_probe(mig, &mig->to) ? kw_migration_parse_view(reply) : NULL;
     unsigned slots;
-    if (view) {
-        kw_topo_view_self_claims(view, &slots, &mig->epoch);
-        if (mig->epoch < kw_topo_view_highest_epoch(view)) {
-            struct kw_node_command bump = kw_migration_script(mig, &mig->to, kw_lua_failover_bump_epoch, 0);
-            kw_migration_send_call(mig, &mig->to, &bump, kw_migration_check_reply);
-            mig->confirmed = false;
-        }
-        kw_topo_view_free(view);
+    if (!view) return false;
+    kw_topo_view_self_claims(view, &slots, &mig->epoch);
+    if (mig->epoch < kw_topo_view_highest_epoch(view)) {
+        struct kw_node_command bump = kw_migration_script(mig, &mig->to, kw_lua_failover_bump_epoch, 0);
+        kw_migration_send_call(mig, &mig->to, &bump, kw_migration_check_reply);
+        mig->confirmed = false;
     }
-    return view != NULL;
+    kw_topo_view_free(view);
+    return true;
 }
 
 /* Checks that a replica knows the new owner. Otherwise, it would claim the slots if it were promoted. */
@@ -573,7 +560,7 @@ static void settle(struct kw_migration *mig) {
         int primary = map->nodes[i].primary_index;
         if (map->nodes[i].primary || (primary != source && primary != target)) continue;
         int err = kw_failover_command(mig->options.failover, map->nodes[i].id, on_replica_view, mig, 2, argv);
-        if (!err) expect_reply(mig, 0);
+        if (!err) expect_reply(mig);
     }
 }
 

@@ -153,7 +153,11 @@ static void begin(struct kw_migration *mig) {
 }
 
 /* Measures the next chunk of slots. Skips those that another tool has migrated since planning. */
-static void add_slots(struct kw_migration *mig) {
+void kw_migration_measure(struct kw_migration *mig) {
+    if (!mig->progress.ready) {
+        begin(mig);
+        return;
+    }
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_slot_set *slots = &mig->op.transfers[0].slots;
     int from = kw_map_find(map, mig->from.id);
@@ -184,13 +188,5 @@ static void add_slots(struct kw_migration *mig) {
         kw_node_command_deinit(&call);
         mig->measure_cursor = KW_SLOT_COUNT;
         mig->progress.measured = true;
-    }
-}
-
-void kw_migration_measure(struct kw_migration *mig) {
-    if (mig->progress.ready) {
-        add_slots(mig);
-    } else {
-        begin(mig);
     }
 }
