@@ -80,11 +80,8 @@ static void on_rebuilding(void *ctx, const char *why) {
 /* REBUILD replica [DRYRUN] */
 static void handle_rebuild(struct kw_api_call *call) {
     const struct kw_map *map = kw_api_slot_map(call->api);
-    bool dry_run = call->arg_count == 2 && kw_arg_is(&call->args[1], "dryrun");
-    if (call->arg_count > 1 && !dry_run) {
-        kw_api_syntax_error(call);
-        return;
-    }
+    bool dry_run;
+    if (!kw_api_parse_flag(call, 1, "dryrun", &dry_run)) return;
     int node = kw_api_require_leader(call) ? kw_api_find_node(call, map, &call->args[0]) : -1;
     if (node < 0) return;
     const char *why = kw_failover_check_rebuild(call->api->failover, map->nodes[node].id);

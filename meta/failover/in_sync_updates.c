@@ -9,7 +9,6 @@
  *
  * Each grant carries the order for the node's shard: the term and the primary that the map records.
  */
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -25,7 +24,7 @@
 #include "meta/state/operations.h"
 
 enum { LAGGING_POLL_MS = 25 }; /* for the primary's offset, while transactions wait for extensions */
-enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, NUMBER_SIZE = 24, GRANT_ARGS = 8, PREPARE_ARGS = 4 };
+enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, GRANT_ARGS = 8, PREPARE_ARGS = 4 };
 enum { PEERS_MAX = 64 }; /* as in module/lease/orders.h */
 
 /* The replicas of every primary, as linked lists of indexes into the map. -1 ends a list. */
@@ -175,70 +174,48 @@ static enum lease_change find_change(const struct kw_failover *failover, const s
     return may_extend(failover->map, &node_state->extension) ? LEASE_EXTEND : LEASE_KEEP;
 }
 
-struct request {
-    struct kw_failover *failover;
-    char id[KW_TOPO_ID_LEN + 1];
-    uint64_t sent_ms;
-};
-
-static void on_lease_changed(void *ctx, const redisReply *reply) {
-    struct request *request = ctx;
-    struct kw_failover *failover = request->failover;
-    int index = reply && !failover->task.closing ? kw_map_find(failover->map, request->id) : -1;
-    if (index >= 0) {
-        bool ok = reply->type != REDIS_REPLY_ERROR;
-        bool rejected = !ok && !kw_redis_is_error(reply, "TRYAGAIN ") && !kw_redis_is_error(reply, "BUSY ");
-        if (ok) failover->node_states[index].granted_ms = request->sent_ms;
-        if (rejected) failover->node_states[index].grant_retry_ms = kw_clock_ms() + REJECTED_RETRY_MS;
-        if (ok || rejected)
-            kw_maintenance_report(failover->maintenance, request->id, KW_PROBLEM_LEASE, ok ? NULL : reply->str);
-        kw_failover_query(failover, request->id);
-    }
-    kw_free(request);
+static void on_lease_changed(struct kw_failover *failover, int index, const redisReply *reply, uint64_t sent_ms) {
+    const char *id = failover->map->nodes[index].id;
+    bool ok = reply->type != REDIS_REPLY_ERROR;
+    bool rejected = !ok && !kw_redis_is_error(reply, "TRYAGAIN ") && !kw_redis_is_error(reply, "BUSY ");
+    if (ok) failover->node_states[index].granted_ms = sent_ms;
+    if (rejected) failover->node_states[index].grant_retry_ms = kw_clock_ms() + REJECTED_RETRY_MS;
+    if (ok || rejected) kw_maintenance_report(failover->maintenance, id, KW_PROBLEM_LEASE, ok ? NULL : reply->str);
+    kw_failover_query(failover, id);
 }
 
 /* If it has no effect, the member stays overdue, and the next review decides again. */
 static void send_extension(struct kw_failover *failover, const char *primary, struct kw_lease_extension *extension) {
-    char serial[NUMBER_SIZE], stamp[NUMBER_SIZE], offset[NUMBER_SIZE];
+    const char *serial = KW_DECIMAL(extension->serial), *stamp = KW_DECIMAL(extension->stamp);
+    const char *offset = KW_DECIMAL(extension->covers ? extension->owed_offset - 1 : 0);
     const char *argv[] = {KW_LEASE_COMMAND, "EXTEND", serial, stamp, offset, extension->member};
-    snprintf(offset, sizeof(offset), "%lld", extension->covers ? extension->owed_offset - 1 : 0);
-    snprintf(serial, sizeof(serial), "%lld", extension->serial);
-    snprintf(stamp, sizeof(stamp), "%lld", extension->stamp);
     (void)kw_failover_command(failover, primary, NULL, NULL, KW_ARRAY_LEN(argv), argv);
     *extension = (struct kw_lease_extension){0};
 }
 
-static void change_lease(struct kw_failover *failover, const struct shards *shards, int index) {
-    struct kw_failover_node_state *node_state = &failover->node_states[index];
-    const struct kw_map_node *node = &failover->map->nodes[index];
-    enum lease_change change = find_change(failover, shards, index);
-    if (change == LEASE_KEEP) return;
+static void send_grant(struct kw_failover *failover, const struct shards *shards, int index) {
+    const struct kw_map_node *nodes = failover->map->nodes, *primary = &nodes[nodes[index].primary_index];
     struct grant grant = describe_grant(failover, shards, index);
-    const struct kw_map_node *primary = &failover->map->nodes[node->primary_index];
-    const long long values[] = {(long long)node_state->serial, grant.tag, (long long)node->config_epoch, primary->term};
-    char numbers[KW_ARRAY_LEN(values)][NUMBER_SIZE], members[NUMBER_SIZE];
-    for (size_t i = 0; i < KW_ARRAY_LEN(values); i++) {
-        snprintf(numbers[i], sizeof(numbers[i]), "%lld", values[i]);
-        grant.argv[2 + i] = numbers[i];
+    grant.argv[2] = KW_DECIMAL(failover->node_states[index].serial);
+    grant.argv[3] = KW_DECIMAL(grant.tag);
+    grant.argv[4] = KW_DECIMAL(nodes[index].config_epoch);
+    grant.argv[5] = KW_DECIMAL(primary->term);
+    grant.argv[6] = primary->id;
+    grant.argv[7] = KW_DECIMAL(grant.members);
+    kw_failover_send(failover, nodes[index].id, on_lease_changed, grant.argc, grant.argv);
+}
+
+static void change_lease(struct kw_failover *failover, const struct shards *shards, int index) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    const char *off[] = {KW_LEASE_COMMAND, "OFF"};
+    switch (find_change(failover, shards, index)) {
+    case LEASE_KEEP: return;
+    case LEASE_EXTEND: send_extension(failover, node->id, &failover->node_states[index].extension); return;
+    case LEASE_GRANT: send_grant(failover, shards, index); break;
+    case LEASE_OFF: kw_failover_send(failover, node->id, on_lease_changed, KW_ARRAY_LEN(off), off); break;
+    case LEASE_TAKE_OVER: kw_failover_restore_primary(failover, node); break;
     }
-    snprintf(members, sizeof(members), "%d", grant.members);
-    grant.argv[GRANT_ARGS - 2] = primary->id;
-    grant.argv[GRANT_ARGS - 1] = members;
-    if (change == LEASE_OFF) grant = (struct grant){.argv = {KW_LEASE_COMMAND, "OFF"}, .argc = 2};
-    if (change == LEASE_EXTEND) {
-        send_extension(failover, node->id, &node_state->extension);
-        return;
-    }
-    if (change == LEASE_TAKE_OVER) {
-        kw_failover_restore_primary(failover, node);
-        node_state->grant_retry_ms = kw_clock_ms() + GRANT_RETRY_MS;
-        return;
-    }
-    struct request *request = kw_calloc(1, sizeof(*request));
-    *request = (struct request){.failover = failover, .sent_ms = kw_clock_ms()};
-    memcpy(request->id, node->id, sizeof(request->id));
-    node_state->grant_retry_ms = request->sent_ms + GRANT_RETRY_MS;
-    if (kw_failover_command(failover, node->id, on_lease_changed, request, grant.argc, grant.argv)) kw_free(request);
+    failover->node_states[index].grant_retry_ms = kw_clock_ms() + GRANT_RETRY_MS;
 }
 
 static void on_leadership_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
@@ -273,11 +250,10 @@ static void review_leases(struct kw_failover *failover, const struct shards *sha
 /* A successor without the module cannot pass its order on, so the old primary would take over again. */
 static void order_step_down(const struct kw_failover *failover, int primary) {
     const struct kw_probe *probe = informed_probe(failover, primary);
-    char serial[NUMBER_SIZE], term[NUMBER_SIZE];
-    const char *argv[GRANT_ARGS] = {KW_LEASE_COMMAND, "GRANT", serial, "0", "0", term, failover->op.to, "0"};
     if (!probe || !failover->map->nodes[primary].term) return;
-    snprintf(serial, sizeof(serial), "%lld", probe->info.lease_serial);
-    snprintf(term, sizeof(term), "%lld", failover->map->nodes[primary].term + 1);
+    const char *serial = KW_DECIMAL(probe->info.lease_serial);
+    const char *term = KW_DECIMAL(failover->map->nodes[primary].term + 1);
+    const char *argv[GRANT_ARGS] = {KW_LEASE_COMMAND, "GRANT", serial, "0", "0", term, failover->op.to, "0"};
     (void)kw_failover_command(failover, probe->id, NULL, NULL, GRANT_ARGS, argv);
 }
 
@@ -290,14 +266,12 @@ void kw_failover_prepare_lease(const struct kw_failover *failover) {
         order_step_down(failover, from);
         return;
     }
-    char term[NUMBER_SIZE], members[NUMBER_SIZE];
-    struct grant grant = {
-        {KW_LEASE_COMMAND, "PREPARE", term, members, failover->op.from}, PREPARE_ARGS + 1, .members = 0};
+    const char *term = KW_DECIMAL(map->nodes[from].term ? map->nodes[from].term + 1 : 0);
+    struct grant grant = {{KW_LEASE_COMMAND, "PREPARE", term, NULL, failover->op.from}, PREPARE_ARGS + 1, .members = 0};
     struct shards shards = list_shards(map);
     add_peers(&grant, map, &shards, from, kw_map_find(map, probe->id));
     kw_free(shards.first);
-    snprintf(term, sizeof(term), "%lld", map->nodes[from].term ? map->nodes[from].term + 1 : 0);
-    snprintf(members, sizeof(members), "%d", grant.members + 1);
+    grant.argv[PREPARE_ARGS - 1] = KW_DECIMAL(grant.members + 1);
     (void)kw_failover_command(failover, probe->id, NULL, NULL, grant.argc,
                               grant.argv); /* the promotion would fail too */
 }

@@ -1,6 +1,7 @@
 /* The state and functions that the files in meta/failover share. */
 #pragma once
 
+#include <hiredis/hiredis.h>
 #include <sys/queue.h>
 
 #include "cluster/failover/in_sync_rules.h"
@@ -107,7 +108,7 @@ static inline const struct kw_probe *kw_failover_probe_at(const struct kw_failov
     return kw_failover_probe(failover, failover->map->nodes[index].id);
 }
 
-enum { KW_FAILOVER_TICK_MS = 250 };
+enum { KW_FAILOVER_TICK_MS = 250, KW_DECIMAL_SIZE = 24 };
 
 /* ---- control_loop.c */
 
@@ -136,6 +137,12 @@ void kw_failover_report_stuck_step(struct kw_failover *failover);
 
 /* Returns "host:port" in one of two static buffers, which alternate. */
 const char *kw_failover_node_name(const struct kw_map_node *node);
+/* Formats a number as the argument of a command. The text lives until the end of the enclosing block. */
+#define KW_DECIMAL(number) kw_failover_decimal((char[KW_DECIMAL_SIZE]){0}, (long long)(number))
+const char *kw_failover_decimal(char out[KW_DECIMAL_SIZE], long long number);
+/* Handles a reply of the node at that index of the current map. It is not called if there is none, or no such node. */
+typedef void kw_node_reply_fn(struct kw_failover *failover, int index, const redisReply *reply, uint64_t sent_ms);
+void kw_failover_send(struct kw_failover *failover, const char *id, kw_node_reply_fn *fn, int argc, const char **argv);
 /* Returns true if the node is a primary in the map, and its new process has not had a lease yet. */
 bool kw_failover_has_restarted(const struct kw_failover *failover, unsigned index);
 

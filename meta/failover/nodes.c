@@ -2,6 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
+#include "base/clock.h"
 #include "base/error.h"
 #include "meta/failover/internal.h"
 #include "meta/failover/migration_handover.h"
@@ -12,6 +14,11 @@ const char *kw_failover_node_name(const struct kw_map_node *node) {
     char *to = text[next_buffer++ % 2];
     snprintf(to, sizeof(text[0]), "%s:%u", node->host, node->port);
     return to;
+}
+
+const char *kw_failover_decimal(char out[KW_DECIMAL_SIZE], long long number) {
+    snprintf(out, KW_DECIMAL_SIZE, "%lld", number);
+    return out;
 }
 
 bool kw_failover_has_restarted(const struct kw_failover *failover, unsigned index) {
@@ -56,6 +63,27 @@ int kw_failover_command(const struct kw_failover *failover, const char *id, kw_c
                         int argc, const char **argv) {
     return failover && failover->prober ? kw_prober_command(failover->prober, id, fn, ctx, argc, argv, NULL)
                                         : KW_EUNREACHABLE;
+}
+
+struct request {
+    struct kw_failover *failover;
+    kw_node_reply_fn *fn;
+    uint64_t sent_ms;
+    char id[KW_TOPO_ID_LEN + 1];
+};
+
+static void on_reply(void *ctx, const redisReply *reply) {
+    struct request *request = ctx;
+    int index = reply && !request->failover->task.closing ? kw_map_find(request->failover->map, request->id) : -1;
+    if (index >= 0) request->fn(request->failover, index, reply, request->sent_ms);
+    kw_free(request);
+}
+
+void kw_failover_send(struct kw_failover *failover, const char *id, kw_node_reply_fn *fn, int argc, const char **argv) {
+    struct request *request = kw_malloc(sizeof(*request));
+    *request = (struct request){.failover = failover, .fn = fn, .sent_ms = kw_clock_ms()};
+    snprintf(request->id, sizeof(request->id), "%s", id);
+    if (kw_failover_command(failover, id, on_reply, request, argc, argv)) kw_free(request);
 }
 
 void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {

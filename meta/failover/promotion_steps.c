@@ -1,5 +1,4 @@
 /* Executes the steps of a failover, as Raft records and as commands to the Redis nodes. A failed step is retried. */
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -183,9 +182,8 @@ int kw_failover_send_takeover(const struct kw_failover *failover, const char *id
     const struct kw_map *map = kw_meta_state_map(state);
     struct kw_str window = {0}, expected = {0};
     struct kw_slot_set uncertain = {0};
-    char expiry[24];
     if (!probe) return KW_EUNREACHABLE;
-    snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
+    const char *expiry = KW_DECIMAL(kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
     kw_handover_print(&window, &uncertain, state, id, probe->info.valkey[0] != '\0');
     print_expected(&expected, map, kw_handover_primary(map, id), &uncertain);
     const char *argv[] = {"EVAL",       kw_lua_failover_takeover, "0", expiry, probe->info.run_id, window.data,
@@ -200,15 +198,14 @@ int kw_failover_send_takeover(const struct kw_failover *failover, const char *id
 
 static bool send_bump(struct kw_failover *failover, const char *id) {
     const struct kw_probe *probe = kw_prober_find(failover->prober, id);
-    char expiry[24];
-    const char *argv[] = {"EVAL_RO", kw_lua_failover_bump_epoch, "0", expiry}; /* also while writes are paused */
     if (!probe) return false;
-    snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
+    const char *expiry = KW_DECIMAL(kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
+    const char *argv[] = {"EVAL_RO", kw_lua_failover_bump_epoch, "0", expiry}; /* also while writes are paused */
     return kw_prober_command(failover->prober, id, on_reply, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;
 }
 
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
-    const char *pause[] = {"CLIENT", "PAUSE", "7000", "WRITE"}; /* KW_FAILOVER_HOLD_MS */
+    const char *pause[] = {"CLIENT", "PAUSE", KW_DECIMAL(KW_FAILOVER_HOLD_MS), "WRITE"};
     const char *resume[] = {"CLIENT", "UNPAUSE"}, *view[] = {"CLUSTER", "NODES"};
     const char *revoke[] = {KW_LEASE_COMMAND, "REVOKE", failover->op.from};
     struct kw_failover_progress *progress = &failover->progress;

@@ -5,7 +5,6 @@
  * The replica first leaves the in-sync set. It then gives up its replication history, as in kw_lease_leave_history(),
  * and the cluster's timer reconnects it. It keeps its keys until the primary has sent a snapshot.
  */
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 

@@ -5,7 +5,6 @@
  * - A stale claim has demoted a primary that cannot take over again by itself, or has won slots without demoting it.
  * - A replica keeps connecting to its primary's former address, or follows a former primary.
  */
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -35,34 +34,14 @@ static bool is_stray_primary(const struct kw_failover *failover, unsigned index)
     return is_primary(own) && !own->info.loading && is_primary(primary) && !kw_node_info_is_fenced(&primary->info);
 }
 
-struct attempt {
-    struct kw_failover *failover;
-    enum kw_node_problem problem; /* that an error reports */
-    char id[KW_TOPO_ID_LEN + 1];
-};
-
-static void on_reply(void *ctx, const redisReply *reply) {
-    struct attempt *attempt = ctx;
-    struct kw_failover *failover = attempt->failover;
-    int index = reply && !failover->task.closing ? kw_map_find(failover->map, attempt->id) : -1;
-    if (index >= 0 && reply->type == REDIS_REPLY_ERROR) {
-        if (!kw_redis_is_error(reply, "BUSY ") && !kw_redis_is_error(reply, "ERR too late"))
-            kw_maintenance_report(failover->maintenance, attempt->id, attempt->problem, reply->str);
-    } else if (index >= 0 && attempt->problem == KW_PROBLEM_SLOTS && reply->type != REDIS_REPLY_NIL) {
-        kw_maintenance_report(failover->maintenance, attempt->id, KW_PROBLEM_SLOTS, NULL);
-        failover->node_states[index].has_its_slots = true;
-        failover->node_states[index].accepts_empty_slots = false;
-    }
-    kw_free(attempt);
+static bool is_lasting_error(const redisReply *reply) {
+    return reply->type == REDIS_REPLY_ERROR && !kw_redis_is_error(reply, "BUSY ") &&
+           !kw_redis_is_error(reply, "ERR too late");
 }
 
-static void send_attempt(struct kw_failover *failover, const char *id, enum kw_node_problem problem, int argc,
-                         const char **argv) {
-    struct attempt *attempt = kw_calloc(1, sizeof(*attempt));
-    attempt->failover = failover;
-    attempt->problem = problem;
-    snprintf(attempt->id, sizeof(attempt->id), "%s", id);
-    if (kw_prober_command(failover->prober, id, on_reply, attempt, argc, argv, NULL)) kw_free(attempt);
+static void on_rejoined(struct kw_failover *failover, int index, const redisReply *reply, uint64_t sent_ms KW_UNUSED) {
+    if (is_lasting_error(reply))
+        kw_maintenance_report(failover->maintenance, failover->map->nodes[index].id, KW_PROBLEM_REJOIN, reply->str);
 }
 
 /*
@@ -76,9 +55,7 @@ static void rejoin(struct kw_failover *failover, unsigned index) {
                              *primary = &failover->map->nodes[node->primary_index];
     const struct kw_probe *probe = kw_failover_probe(failover, node->id);
     const struct kw_node_info *successor = &kw_failover_probe(failover, primary->id)->info;
-    char expiry[24], offset[24];
-    snprintf(offset, sizeof(offset), "%lld", successor->second_offset);
-    snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, EXPIRE_MS));
+    const char *expiry = KW_DECIMAL(kw_deadline_us(probe, EXPIRE_MS)), *offset = KW_DECIMAL(successor->second_offset);
     bool keeps = failover->options.settings->keep_lost || failover->node_states[index].disputed_ms ||
                  kw_maintenance_has_problem(failover->maintenance, primary->id, KW_PROBLEM_SLOTS);
     const char *keys = keeps ? "keep" : "flush";
@@ -87,16 +64,14 @@ static void rejoin(struct kw_failover *failover, unsigned index) {
     if (!keeps)
         kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Node %s:%u has rejoined. Making it a replica of %s:%u.",
                        node->host, node->port, primary->host, primary->port);
-    send_attempt(failover, node->id, KW_PROBLEM_REJOIN, KW_ARRAY_LEN(argv), argv);
+    kw_failover_send(failover, node->id, on_rejoined, KW_ARRAY_LEN(argv), argv);
     kw_prober_query(failover->prober, node->id);
 }
 
 /* Returns true if the node has synced from `primary`, which may have died since. */
-static bool has_synced(const struct kw_failover *failover, unsigned index, unsigned primary) {
-    const struct kw_probe *one = kw_failover_probe_at(failover, index);
-    const struct kw_probe *other = kw_failover_probe_at(failover, primary);
-    return one && other && kw_node_info_is_replica(&one->info) && !kw_node_info_is_replica(&other->info) &&
-           strcmp(one->info.replid, other->info.replid) == 0;
+static bool has_synced(const struct kw_node_info *node, const struct kw_node_info *primary) {
+    return kw_node_info_is_replica(node) && !kw_node_info_is_replica(primary) &&
+           strcmp(node->replid, primary->replid) == 0;
 }
 
 /*
@@ -111,10 +86,11 @@ static void follow_moved_primary(struct kw_failover *failover, unsigned index, u
     if (failover->node_states[node->primary_index].health != KW_HEALTH_UP) return;
     if (now - node_state->reconnect_ms < REJOIN_DELAY_MS) return;
     const struct kw_map_node *primary = &failover->map->nodes[node->primary_index];
-    bool moved = strcmp(probe->info.primary_host, primary->host) != 0 &&
-                 (probe->unlinked_ms || !has_synced(failover, index, (unsigned)node->primary_index));
     const struct kw_probe *primary_probe = kw_failover_probe(failover, primary->id);
-    if ((!moved && node->sync == KW_SYNC_IN) || !primary_probe) return;
+    if (!primary_probe) return;
+    bool moved = strcmp(probe->info.primary_host, primary->host) != 0 &&
+                 (probe->unlinked_ms || !has_synced(&probe->info, &primary_probe->info));
+    if (!moved && node->sync == KW_SYNC_IN) return;
     const char *argv[] = {"EVAL", kw_lua_failover_reconnect, "0", primary->id, primary_probe->info.replid2};
     node_state->reconnect_ms = now;
     (void)kw_prober_command(failover->prober, node->id, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
@@ -141,6 +117,15 @@ static bool may_have_copy(const struct kw_failover *failover, unsigned primary) 
     return false;
 }
 
+static void on_reclaimed(struct kw_failover *failover, int index, const redisReply *reply, uint64_t sent_ms KW_UNUSED) {
+    const char *id = failover->map->nodes[index].id;
+    if (is_lasting_error(reply)) kw_maintenance_report(failover->maintenance, id, KW_PROBLEM_SLOTS, reply->str);
+    if (reply->type == REDIS_REPLY_ERROR || reply->type == REDIS_REPLY_NIL) return;
+    kw_maintenance_report(failover->maintenance, id, KW_PROBLEM_SLOTS, NULL);
+    failover->node_states[index].has_its_slots = true;
+    failover->node_states[index].accepts_empty_slots = false;
+}
+
 /*
  * Has a primary take back any recorded slots that it lacks. With `outbids`, it raises its epoch even if it lacks none.
  * That would also win the slots that it is handing over, so a handover must finish first.
@@ -155,8 +140,7 @@ static void reclaim(struct kw_failover *failover, unsigned primary, bool outbids
     node_state->reclaim_ms = now;
     struct kw_slot_set slots = {0};
     struct kw_str ranges = {0}, outranked = {0};
-    char expiry[24];
-    snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, EXPIRE_MS));
+    const char *expiry = KW_DECIMAL(kw_deadline_us(probe, EXPIRE_MS));
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (failover->map->owner[slot] == (int)primary) kw_slot_set_add(&slots, slot);
     }
@@ -166,7 +150,7 @@ static void reclaim(struct kw_failover *failover, unsigned primary, bool outbids
     const char *argv[] = {
         "EVAL_RO",          kw_lua_failover_reclaim, "0", expiry, ranges.data, outranked.data, needs_keys ? "1" : "0",
         outbids ? "1" : "0"};
-    send_attempt(failover, probe->id, KW_PROBLEM_SLOTS, KW_ARRAY_LEN(argv), argv);
+    kw_failover_send(failover, probe->id, on_reclaimed, KW_ARRAY_LEN(argv), argv);
     kw_str_deinit(&ranges);
     kw_str_deinit(&outranked);
 }
