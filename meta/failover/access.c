@@ -160,30 +160,23 @@ static struct survey take_survey(const struct kw_failover *failover) {
     return survey;
 }
 
-static void print_rejections(struct kw_str *out, const struct survey *survey) {
-    kw_str_append_text(out, "cannot log in to ");
-    print_node(out, survey->rejecting);
-    if (survey->rejections > 1) kw_str_printf(out, " and %u more", survey->rejections - 1);
-    kw_str_printf(out,
-                  " (%s). Automatic failover is at risk, because this metadata node cannot perform one. Check its "
-                  "'cluster-username', 'cluster-password' and TLS settings.",
-                  survey->rejecting->access.login_error);
-}
-
-static void print_denials(struct kw_str *out, const struct survey *survey) {
-    kw_str_printf(out, "lacks permissions on %u Redis node%s: ", survey->denials, survey->denials == 1 ? "" : "s");
-    print_denial(out, survey->denying, survey->capabilities);
-    kw_str_append_text(out, ". Keyway cannot guarantee automatic failover for the affected shards, and leaves it to "
-                            "Redis Cluster where it can. Allow these commands for 'cluster-username', and do not "
-                            "rename them.");
-}
-
 unsigned kw_failover_describe_access(const struct kw_failover *failover, struct kw_str *out) {
     struct survey survey = take_survey(failover);
     if (survey.rejecting) {
-        print_rejections(out, &survey);
+        kw_str_append_text(out, "cannot log in to ");
+        print_node(out, survey.rejecting);
+        if (survey.rejections > 1) kw_str_printf(out, " and %u more", survey.rejections - 1);
+        kw_str_printf(out,
+                      " (%s). Automatic failover is at risk, because this metadata node cannot perform one. Check its "
+                      "'cluster-username', 'cluster-password' and TLS settings.",
+                      survey.rejecting->access.login_error);
     } else if (survey.denying) {
-        print_denials(out, &survey);
+        kw_str_printf(out, "lacks permissions on %u Redis node%s: ", survey.denials, survey.denials == 1 ? "" : "s");
+        print_denial(out, survey.denying, survey.capabilities);
+        kw_str_append_text(out,
+                           ". Keyway cannot guarantee automatic failover for the affected shards, and leaves it to "
+                           "Redis Cluster where it can. Allow these commands for 'cluster-username', and do not "
+                           "rename them.");
     } else if (survey.misconfigured) {
         kw_str_append_text(out, "cannot set 'cluster-replica-no-failover' on ");
         print_node(out, survey.misconfigured);

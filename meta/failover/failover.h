@@ -127,7 +127,7 @@ const char *kw_failover_check_rebuild(const struct kw_failover *failover, const 
  */
 void kw_failover_rebuild(struct kw_failover *failover, const char *id, kw_failover_done *done, void *ctx);
 
-/* Returns the nth message about writes lost in failovers, or NULL. See measure_lost_writes.h. */
+/* Returns the nth message about writes lost in the last hour, or NULL. Valid for this iteration. */
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
 
 /* Returns this node's view of a Redis node, or NULL. Valid for this loop iteration. */

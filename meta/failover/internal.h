@@ -7,7 +7,6 @@
 #include "cluster/failover/in_sync_rules.h"
 #include "cluster/failover/step_planner.h"
 #include "meta/failover/failover.h"
-#include "meta/failover/measure_lost_writes.h"
 #include "meta/failover/vote_sender.h"
 #include "meta/failover/votes.h"
 #include "meta/leader/task.h"
@@ -69,7 +68,7 @@ struct kw_failover {
     struct kw_failover_options options;
     struct kw_prober *prober; /* owned; NULL if no cluster is attached */
     struct kw_reporter *reporter;
-    struct kw_lost_writes *lost_writes; /* owned */
+    LIST_HEAD(, loss_case) losses;      /* owned; newest first (measure_lost_writes.c) */
     struct kw_maintenance *maintenance; /* owned; NULL while closing */
     struct kw_votes votes;
     uint64_t better_peer_ms; /* since when another node has reached more Redis nodes; 0: none does */
@@ -132,6 +131,14 @@ void kw_failover_track_serving(struct kw_failover *failover);
 void kw_failover_load_op(struct kw_failover *failover);
 /* Fails the waiting requests if a node has been rejecting the current step for a long time. */
 void kw_failover_report_stuck_step(struct kw_failover *failover);
+
+/* ---- measure_lost_writes.c */
+
+/* Starts tracking after `to` has replaced `from`. `last` is the latest INFO of `from`. */
+void kw_lost_writes_track(struct kw_failover *failover, const struct kw_map_node *from, const struct kw_map_node *to,
+                          const struct kw_node_info *last);
+/* Stops tracking the nodes that are not in `map`, or all nodes if it is NULL. */
+void kw_lost_writes_prune(struct kw_failover *failover, const struct kw_map *map);
 
 /* ---- nodes.c */
 

@@ -1,22 +1,23 @@
 /*
+ * Detects and reports acknowledged writes that a replaced primary never replicated. Redis discards them silently. An
+ * INFO request stays pending until the old primary returns, even in the socket of a frozen process. The reply arrives
+ * after its last write and before the resync that overwrites its history.
+ *
  * Each case has two connections. The new primary reports where its replication history begins. The old primary is
  * polled until it is fenced or a replica. It then accepts no more writes, and its data can be preserved.
  *
  * A case is freed when its timer has closed.
  */
-#include "meta/failover/measure_lost_writes.h"
-
-#include <hiredis/hiredis.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/queue.h>
 #include <time.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/failover/lost_writes_estimate.h"
+#include "meta/failover/internal.h"
 
 enum {
     CASES_MAX = 16,         /* the oldest are evicted */
@@ -34,7 +35,7 @@ struct peer {
 
 struct loss_case {
     LIST_ENTRY(loss_case) entry;
-    struct kw_lost_writes *lost;
+    struct kw_failover *failover;
     char id[KW_TOPO_ID_LEN + 1]; /* of the old primary */
     char from[KW_TOPO_HOST_MAX + 16], to[KW_TOPO_HOST_MAX + 16];
     char replaced_at[32];     /* the time of the failover, in UTC */
@@ -49,13 +50,6 @@ struct loss_case {
     unsigned polls;
     bool preserving; /* the command to preserve its data is in flight */
     bool finished;
-};
-
-struct kw_lost_writes {
-    uv_loop_t *loop;
-    const struct kw_control_link_auth *auth;
-    const bool *keep;
-    LIST_HEAD(, loss_case) cases; /* owned; newest first */
 };
 
 /* ---- finishing a case */
@@ -133,7 +127,7 @@ static bool keep(struct loss_case *item, const struct kw_loss *loss) {
     const char *disable_gc[] = {"CONFIG", "SET", "aof-disable-auto-gc", "yes"}, *save[] = {"BGREWRITEAOF"};
     const struct kw_node_info *info = &item->old.info;
     bool has_old_data = info->aof_enabled || loss->accuracy == KW_LOSS_EXACT;
-    if (!*item->lost->keep || loss->bytes == 0 || !has_old_data) return false;
+    if (!item->failover->options.settings->keep_lost || loss->bytes == 0 || !has_old_data) return false;
     const char **argv = info->aof_enabled ? disable_gc : save;
     int argc = info->aof_enabled ? KW_ARRAY_LEN(disable_gc) : KW_ARRAY_LEN(save);
     item->preserving = kw_control_link_command(item->old.link, on_preserved, item, argc, argv, NULL) == 0;
@@ -168,12 +162,13 @@ static void on_info(void *ctx, const redisReply *reply) {
     if ((uint64_t)peer->info.stall.ago_ms > kw_clock_ms() - item->replaced_ms) peer->info.stall.ago_ms = 0;
     evaluate(item);
     if (!item->finished && !item->preserving && peer == &item->old) {
-        uv_update_time(item->lost->loop);
+        uv_update_time(item->failover->loop);
         uv_timer_start(&item->poll_timer, on_poll_timer, peer->info.loading ? LOADING_MS : POLL_MS, 0);
     }
 }
 
-static void request_info(struct peer *peer) {
+static void request_info(void *ctx) {
+    struct peer *peer = ctx;
     const char *argv[] = {KW_NODE_INFO_COMMAND};
     if (peer->link) (void)kw_control_link_command(peer->link, on_info, peer, KW_ARRAY_LEN(argv), argv, NULL);
 }
@@ -183,10 +178,6 @@ static void on_poll_timer(uv_timer_t *timer) {
     request_info(&item->old);
 }
 
-static void on_up(void *ctx) {
-    request_info(ctx);
-}
-
 /* ---- starting a case */
 
 /* The link reconnects indefinitely, because a dead primary may be started hours later. */
@@ -194,66 +185,52 @@ static void connect_peer(struct loss_case *item, struct peer *peer, const struct
     struct kw_control_link_options options = {
         .host = node->host,
         .port = node->port,
-        .auth = item->lost->auth,
+        .auth = item->failover->options.auth,
         .connect_timeout_ms = INT_MAX, /* a frozen node replies when it resumes */
         .any_reply = true,
-        .on_up = on_up,
+        .on_up = request_info,
         .ctx = peer,
     };
     peer->owner = item;
-    peer->link = kw_control_link_new(item->lost->loop, &options);
+    peer->link = kw_control_link_new(item->failover->loop, &options);
 }
 
-void kw_lost_writes_track(struct kw_lost_writes *lost, const struct kw_map_node *from, const struct kw_map_node *to,
+void kw_lost_writes_track(struct kw_failover *failover, const struct kw_map_node *from, const struct kw_map_node *to,
                           const struct kw_node_info *last) {
-    struct loss_case *item = kw_calloc(1, sizeof(*item)), *older = LIST_FIRST(&lost->cases);
+    struct loss_case *item = kw_calloc(1, sizeof(*item)), *older = LIST_FIRST(&failover->losses);
     for (unsigned count = 1; older; count++) {
         struct loss_case *next = LIST_NEXT(older, entry);
         if (strcmp(older->id, from->id) == 0 || count >= CASES_MAX) remove_case(older);
         older = next;
     }
-    item->lost = lost;
+    item->failover = failover;
     item->last = *last;
     item->replaced_ms = kw_clock_ms();
     time_t now = (time_t)(kw_clock_wall_us() / 1000000);
     struct tm utc;
     if (gmtime_r(&now, &utc)) strftime(item->replaced_at, sizeof(item->replaced_at), "%Y-%m-%dT%H:%M:%SZ", &utc);
-    LIST_INSERT_HEAD(&lost->cases, item, entry);
+    LIST_INSERT_HEAD(&failover->losses, item, entry);
     memcpy(item->id, from->id, sizeof(item->id));
     snprintf(item->from, sizeof(item->from), "%s:%u", from->host, from->port);
     snprintf(item->to, sizeof(item->to), "%s:%u", to->host, to->port);
-    uv_timer_init(lost->loop, &item->poll_timer);
+    uv_timer_init(failover->loop, &item->poll_timer);
     item->poll_timer.data = item;
     connect_peer(item, &item->successor, to);
     connect_peer(item, &item->old, from);
 }
 
-void kw_lost_writes_prune(struct kw_lost_writes *lost, const struct kw_map *map) {
-    for (struct loss_case *item = LIST_FIRST(&lost->cases), *next; item; item = next) {
+void kw_lost_writes_prune(struct kw_failover *failover, const struct kw_map *map) {
+    for (struct loss_case *item = LIST_FIRST(&failover->losses), *next; item; item = next) {
         next = LIST_NEXT(item, entry);
         if (!map || kw_map_find(map, item->id) < 0) remove_case(item);
     }
 }
 
-const char *kw_lost_writes_message(const struct kw_lost_writes *lost, unsigned nth) {
-    for (const struct loss_case *item = LIST_FIRST(&lost->cases); item; item = LIST_NEXT(item, entry)) {
+const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth) {
+    if (!failover || !failover->is_leader) return NULL;
+    for (const struct loss_case *item = LIST_FIRST(&failover->losses); item; item = LIST_NEXT(item, entry)) {
         bool shown = item->reported_ms && kw_clock_ms() - item->reported_ms < REPORT_TTL_MS;
         if (shown && nth-- == 0) return item->text;
     }
     return NULL;
-}
-
-/* ---- lifecycle */
-
-struct kw_lost_writes *kw_lost_writes_new(uv_loop_t *loop, const struct kw_control_link_auth *auth, const bool *keep) {
-    struct kw_lost_writes *lost = kw_calloc(1, sizeof(*lost));
-    lost->loop = loop;
-    lost->auth = auth;
-    lost->keep = keep;
-    return lost;
-}
-
-void kw_lost_writes_free(struct kw_lost_writes *lost) {
-    kw_lost_writes_prune(lost, NULL);
-    kw_free(lost);
 }

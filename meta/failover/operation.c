@@ -20,13 +20,6 @@ static void log_begin(const struct kw_failover *failover) {
     }
 }
 
-static void track_lost_writes(struct kw_failover *failover, int from, int to) {
-    const struct kw_map_node *old = &failover->map->nodes[from];
-    const struct kw_probe *probe = kw_failover_probe(failover, old->id);
-    if (!probe || failover->op.reason == KW_FAILOVER_PLANNED) return;
-    kw_lost_writes_track(failover->lost_writes, old, &failover->map->nodes[to], &probe->info);
-}
-
 /* Handles the end of an operation: success if the map has the new primary, otherwise cancellation. */
 static void on_op_ended(struct kw_failover *failover) {
     int from = kw_map_find(failover->map, failover->op.from), to = kw_map_find(failover->map, failover->op.to);
@@ -37,7 +30,9 @@ static void on_op_ended(struct kw_failover *failover) {
         failover->ended_ms = kw_clock_ms();
         kw_log(KW_LOG_WARNING, "failover: Promoted %s to replace %s.", kw_failover_node_name(&failover->map->nodes[to]),
                kw_failover_node_name(&failover->map->nodes[from]));
-        track_lost_writes(failover, from, to);
+        const struct kw_probe *probe = kw_failover_probe(failover, failover->op.from);
+        if (probe && failover->op.reason != KW_FAILOVER_PLANNED)
+            kw_lost_writes_track(failover, &failover->map->nodes[from], &failover->map->nodes[to], &probe->info);
     } else {
         kw_str_append_text(&why, failover->cancel_reason ? failover->cancel_reason : "another leader canceled it");
         if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
@@ -103,8 +98,4 @@ void kw_failover_report_stuck_step(struct kw_failover *failover) {
 const char *kw_failover_step_error(const struct kw_failover *failover) {
     bool failing = failover && failover->is_leader && failover->op_version && failover->step_error.len;
     return failing ? failover->step_error.data : NULL;
-}
-
-const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth) {
-    return failover && failover->is_leader ? kw_lost_writes_message(failover->lost_writes, nth) : NULL;
 }

@@ -44,7 +44,7 @@ static void load_map(struct kw_failover *failover) {
     struct kw_map *map = kw_meta_state_map(kw_failover_state(failover));
     if (map == failover->map) return;
     remap_node_states(failover, map);
-    kw_lost_writes_prune(failover->lost_writes, map);
+    kw_lost_writes_prune(failover, map);
     bool wanted = map->node_count > 0;
     if (wanted && !failover->prober) {
         struct kw_prober_options options = {.auth = failover->options.auth,
@@ -104,7 +104,7 @@ void kw_failover_update(struct kw_failover *failover) {
                 (struct kw_failover_node_state){.slots = node_state->slots, .served_ms = node_state->served_ms};
         }
         kw_maintenance_set_map(failover->maintenance, is_leader ? failover->map : NULL);
-        if (!is_leader) kw_lost_writes_prune(failover->lost_writes, NULL);
+        if (!is_leader) kw_lost_writes_prune(failover, NULL);
         if (!is_leader)
             kw_failover_complete_requests(failover, NULL, 0,
                                           "this node is no longer the leader. Check KEYWAY OPS on the new leader");
@@ -132,7 +132,6 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     failover->loop = loop;
     failover->options = *options;
     failover->reporter = kw_reporter_new(loop, options->raft_node, options->settings->secret);
-    failover->lost_writes = kw_lost_writes_new(loop, options->auth, &options->settings->keep_lost);
     struct kw_maintenance_options maintenance = {.raft_node = options->raft_node,
                                                  .auth = options->auth,
                                                  .failover_enabled = &options->settings->failover,
@@ -163,6 +162,6 @@ void kw_failover_close(struct kw_failover *failover) {
     kw_maintenance_free(failover->maintenance);
     failover->maintenance = NULL;
     kw_reporter_free(failover->reporter);
-    kw_lost_writes_free(failover->lost_writes);
+    kw_lost_writes_prune(failover, NULL);
     uv_close((uv_handle_t *)&failover->tick, on_timer_closed);
 }
