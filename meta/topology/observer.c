@@ -35,7 +35,7 @@ struct kw_observer {
     uint64_t stale_version;      /* version of `seen` when another writer changed the map, or 0 */
     struct kw_topology *written; /* owned reference: the last topology committed */
     uint64_t written_version;    /* version of the resulting map */
-    unsigned open;               /* closes in progress */
+    unsigned refs;               /* one until it is closed, and one for each outstanding callback */
 };
 
 static void reconcile(struct kw_observer *observer);
@@ -81,13 +81,6 @@ const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_
     return NULL;
 }
 
-/* In a shard without a term, the nodes may report a promotion before the failover has recorded it. */
-static void keep_decisions(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
-    struct kw_failover_op op = {0};
-    (void)kw_meta_state_failover(state, NULL, &op);
-    kw_map_keep_decisions(fresh, map, op.from, op.to);
-}
-
 /* ---- submitting changes */
 
 static void set_compared(struct kw_observer *observer, struct kw_map *map, struct kw_topology *seen) {
@@ -99,8 +92,10 @@ static void set_compared(struct kw_observer *observer, struct kw_map *map, struc
     kw_topology_unref(old_seen);
 }
 
-static void free_when_done(struct kw_observer *observer) {
-    if (!observer->closing || observer->open > 0 || observer->submitting) return;
+static void unref(void *ctx) {
+    struct kw_observer *observer = ctx;
+    KW_ASSERT(observer->refs > 0);
+    if (--observer->refs > 0) return;
     set_compared(observer, NULL, NULL);
     kw_topology_unref(observer->seen);
     kw_topology_unref(observer->written);
@@ -112,9 +107,10 @@ static void on_written(void *ctx, int code, const struct kw_record_result *resul
     KW_ASSERT(observer->submitting);
     observer->submitting = false;
     if (observer->closing) {
-        free_when_done(observer);
+        unref(observer);
         return;
     }
+    observer->refs--;
     if (code || result->code) {
         static struct kw_log_limit limit;
         kw_log_limited(&limit, KW_LOG_VERBOSE, "observer: Cannot store the slot map: %s.",
@@ -137,6 +133,7 @@ static void submit(struct kw_observer *observer, const struct kw_map *map, const
     struct kw_record record = kw_record_map(&bytes, fresh, map->version);
     observer->submitting = kw_raft_node_submit(observer->raft_node, &record, on_written, observer) == 0;
     if (observer->submitting) {
+        observer->refs++;
         kw_topology_unref(observer->written);
         observer->written = kw_topology_ref(observer->seen);
     } else {
@@ -153,7 +150,10 @@ static void reconcile(struct kw_observer *observer) {
     if (map == observer->compared_map && seen == observer->compared_seen) return;
     set_compared(observer, map, seen);
     struct kw_map *fresh = kw_map_from_topology(seen);
-    keep_decisions(kw_raft_node_state(observer->raft_node), map, fresh);
+    /* In a shard without a term, the nodes may report a promotion before the failover has recorded it. */
+    struct kw_failover_op op = {0};
+    (void)kw_meta_state_failover(kw_raft_node_state(observer->raft_node), NULL, &op);
+    kw_map_keep_decisions(fresh, map, op.from, op.to);
     const char *reason = kw_observer_reject_reason(map, seen, fresh);
     if (seen->version == observer->stale_version && regresses_epoch(map, seen, fresh, true)) {
         kw_discovery_refresh_soon(observer->discovery); /* the service has changed the map since */
@@ -177,27 +177,22 @@ static void on_topology(void *ctx, struct kw_topology *topo) {
     reconcile(observer);
 }
 
-static void add_seed(struct kw_str *seeds, const struct kw_map_node *node, unsigned *count) {
-    if (*count >= KW_SEEDS_MAX || node->port == 0 || !node->host[0]) return;
-    kw_str_printf(seeds, strchr(node->host, ':') ? "%s[%s]:%u" : "%s%s:%u", *count ? " " : "", node->host, node->port);
-    (*count)++;
-}
-
-/* Lists primaries first. If the seed limit is reached, they lead to the other nodes. */
-static void seeds_of(const struct kw_map *map, struct kw_str *seeds) {
-    unsigned count = 0;
-    for (unsigned i = 0; i < map->node_count; i++) {
-        if (map->nodes[i].primary) add_seed(seeds, &map->nodes[i], &count);
-    }
-    for (unsigned i = 0; i < map->node_count; i++) {
-        if (!map->nodes[i].primary) add_seed(seeds, &map->nodes[i], &count);
+/* Appends the addresses of the primaries, or of the replicas, up to the limit for seeds. */
+static void add_seeds(struct kw_str *seeds, const struct kw_map *map, bool primaries, unsigned *count) {
+    for (unsigned i = 0; i < map->node_count && *count < KW_SEEDS_MAX; i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        if (node->primary != primaries || node->port == 0 || !node->host[0]) continue;
+        if ((*count)++ > 0) kw_str_append_text(seeds, " ");
+        kw_str_printf(seeds, strchr(node->host, ':') ? "[%s]:%u" : "%s:%u", node->host, node->port);
     }
 }
 
 static void start(struct kw_observer *observer, struct kw_map *map) {
     KW_ASSERT(!observer->discovery && !observer->seed_map);
     struct kw_str seeds = {0};
-    seeds_of(map, &seeds);
+    unsigned count = 0;
+    add_seeds(&seeds, map, true, &count); /* if the limit is reached, the primaries lead to the other nodes */
+    add_seeds(&seeds, map, false, &count);
     struct kw_discovery_options options = {
         .seeds = seeds.data ? seeds.data : "",
         .names = observer->settings->cluster_nodes[0] ? observer->settings->cluster_nodes : NULL,
@@ -223,17 +218,10 @@ static void start(struct kw_observer *observer, struct kw_map *map) {
     kw_str_deinit(&seeds);
 }
 
-static void on_part_closed(void *ctx) {
-    struct kw_observer *observer = ctx;
-    KW_ASSERT(observer->open > 0);
-    observer->open--;
-    free_when_done(observer);
-}
-
 static void stop(struct kw_observer *observer) {
     if (!observer->discovery) return;
-    observer->open++;
-    kw_discovery_close(observer->discovery, on_part_closed, observer);
+    observer->refs++;
+    kw_discovery_close(observer->discovery, unref, observer);
     observer->discovery = NULL;
     kw_topology_unref(observer->seen);
     kw_topology_unref(observer->written);
@@ -281,9 +269,7 @@ void kw_observer_update(struct kw_observer *observer, bool leader) {
 struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node,
                                     const struct kw_meta_settings *settings) {
     struct kw_observer *observer = kw_calloc(1, sizeof(*observer));
-    observer->loop = loop;
-    observer->raft_node = raft_node;
-    observer->settings = settings;
+    *observer = (struct kw_observer){.loop = loop, .raft_node = raft_node, .settings = settings, .refs = 1};
     return observer;
 }
 
@@ -304,7 +290,6 @@ void kw_observer_refresh(struct kw_observer *observer) {
 void kw_observer_close(struct kw_observer *observer) {
     KW_ASSERT(!observer->closing);
     observer->closing = true;
-    observer->open++; /* hold a reference while the closes are started */
     stop(observer);
-    on_part_closed(observer);
+    unref(observer);
 }
