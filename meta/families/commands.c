@@ -8,7 +8,6 @@
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/family_stats.h"
 #include "meta/families/learning.h"
-#include "meta/proxies/registry.h"
 
 enum { SET, DEL, RELEASE };
 
@@ -18,7 +17,7 @@ struct counts {
     uint64_t at_ms;
     uint64_t families;     /* version of the families that they refer to */
     struct kw_args values; /* owned; KW_FAMILY_FIELDS for each family */
-    char *id, *worker;     /* owned; `id` is the proxy's */
+    struct kw_args sender; /* owned; the IDs of the proxy and of the worker */
 };
 
 struct families {
@@ -174,8 +173,7 @@ static void drop_counts(struct counts **at) {
     struct counts *entry = *at;
     *at = entry->next;
     kw_args_deinit(&entry->values);
-    kw_free(entry->id);
-    kw_free(entry->worker);
+    kw_args_deinit(&entry->sender);
     kw_free(entry);
 }
 
@@ -191,18 +189,15 @@ static void note_uses(struct kw_api *api, const struct kw_args *before, const st
 static void store_counts(struct kw_api *api, const struct kw_arg *args, size_t count) {
     struct counts **at = &state_of(api)->counts;
     size_t rows = 0;
-    for (; *at && !(kw_arg_equals(args[0], (*at)->id) && kw_arg_equals(args[1], (*at)->worker)); rows++)
+    for (; *at && !(kw_arg_same(args[0], (*at)->sender.argv[0]) && kw_arg_same(args[1], (*at)->sender.argv[1])); rows++)
         at = &(*at)->next;
     note_uses(api, *at ? &(*at)->values : NULL, args + 2, count - 2);
     if (*at) drop_counts(at);
     if (count == 2 || rows >= ROWS_MAX) return;
     struct counts *entry = kw_calloc(1, sizeof(*entry));
-    entry->at_ms = uv_now(api->loop);
-    entry->families = families_version(api);
-    entry->id = kw_strndup(args[0].data, args[0].len);
-    entry->worker = kw_strndup(args[1].data, args[1].len);
+    *entry = (struct counts){state_of(api)->counts, .at_ms = uv_now(api->loop), .families = families_version(api)};
+    kw_args_add(&entry->sender, args, 2);
     kw_args_add(&entry->values, args + 2, count - 2);
-    entry->next = state_of(api)->counts;
     state_of(api)->counts = entry;
 }
 
@@ -218,7 +213,7 @@ static void handle_family_counts(struct kw_api_call *call) {
     }
     for (const struct counts *entry = state_of(api)->counts; entry; entry = entry->next) {
         /* Only the counters of another proxy that refer to the current families count. */
-        if (entry->families != families_version(api) || kw_arg_equals(call->args[0], entry->id)) continue;
+        if (entry->families != families_version(api) || kw_arg_same(call->args[0], entry->sender.argv[0])) continue;
         for (size_t i = 0; i < entry->values.argc; i++)
             kw_api_list_add(&values, entry->values.argv[i].data, entry->values.argv[i].len);
     }
@@ -238,10 +233,6 @@ static void expire_counts(struct kw_api *api) {
 
 /* ---- lifecycle */
 
-static bool is_loaded(void *api, uint64_t version) {
-    return kw_api_proxies_acknowledged(api, KW_PROXY_LOADED, version);
-}
-
 static void on_stop(struct kw_api *api) {
     struct kw_family_mover *mover = state_of(api)->mover;
     state_of(api)->mover = NULL;
@@ -249,9 +240,8 @@ static void on_stop(struct kw_api *api) {
 }
 
 static void on_leadership(struct kw_api *api) {
-    const struct kw_family_mover_options options = {api->raft_node, api->failover, is_loaded, api};
     on_stop(api);
-    if (api->leading && api->failover) state_of(api)->mover = kw_family_mover_new(api->loop, &options);
+    if (api->leading && api->failover) state_of(api)->mover = kw_family_mover_new(api);
 }
 
 static void on_free(struct kw_api *api) {

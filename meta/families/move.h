@@ -6,17 +6,14 @@
  */
 #pragma once
 
-#include <uv.h>
-
 #include "base/arg.h"
 #include "base/str.h"
 
-struct kw_failover;
+struct kw_api;
 struct kw_families;
 struct kw_family_mover;
 struct kw_meta_state;
 struct kw_probe;
-struct kw_raft_node;
 
 enum kw_family_status {
     KW_FAMILY_CHANGED,
@@ -54,16 +51,8 @@ struct kw_family_request {
     unsigned max_memory_percent; /* of the maxmemory of a shard that gains keys; 0 for the default */
 };
 
-struct kw_family_mover_options {
-    struct kw_raft_node *raft_node; /* borrowed */
-    struct kw_failover *failover;   /* borrowed; monitors the nodes */
-    /* Returns true if all responsive proxies use the families with this version. */
-    bool (*is_loaded)(void *ctx, uint64_t version);
-    void *ctx;
-};
-
-/* Resumes the recorded change, if there is one. */
-struct kw_family_mover *kw_family_mover_new(uv_loop_t *loop, const struct kw_family_mover_options *options);
+/* Resumes the recorded change, if there is one. `api` is borrowed until the mover is closed. */
+struct kw_family_mover *kw_family_mover_new(struct kw_api *api);
 /* Fails the pending requests. The memory is freed from the loop. */
 void kw_family_mover_close(struct kw_family_mover *mover);
 

@@ -22,12 +22,6 @@ bool kw_mover_reject(struct kw_family_mover *mover, enum kw_family_status status
     return false;
 }
 
-/* Call it after kw_mover_reject(). */
-static bool kw_mover_unless_forced(struct kw_family_mover *mover) {
-    mover->outcome.needs_force = true;
-    return false;
-}
-
 uint64_t kw_mover_pause_limit_ms(const struct kw_family_mover *mover) {
     return mover->request ? mover->request->fields.max_pause_ms : 0;
 }
@@ -35,7 +29,7 @@ uint64_t kw_mover_pause_limit_ms(const struct kw_family_mover *mover) {
 static bool check_nodes(struct kw_family_mover *mover, const struct kw_map *map) {
     const struct kw_probe *first = NULL;
     for (const struct kw_map_node *node = map->nodes; node && node < map->nodes + map->node_count; node++) {
-        const struct kw_probe *probe = kw_failover_probe(mover->options.failover, node->id);
+        const struct kw_probe *probe = kw_failover_probe(mover->round.failover, node->id);
         bool is_up = probe && probe->health == KW_HEALTH_UP && probe->info_ms, is_protected = node->primary;
         if (is_up && !probe->info.has_module) {
             return kw_mover_reject(mover, KW_FAMILY_FAILED,
@@ -75,7 +69,7 @@ bool kw_mover_check_cluster(struct kw_family_mover *mover) {
  */
 static bool check_memory(struct kw_family_mover *mover, const struct kw_family_shard *shard) {
     enum { PEAK_PERCENT = 95, FEW_PER_MILLE = 5 };
-    const struct kw_probe *probe = kw_failover_probe(mover->options.failover, shard->primary.id);
+    const struct kw_probe *probe = kw_failover_probe(mover->round.failover, shard->primary.id);
     unsigned percent = mover->request->fields.max_memory_percent ? mover->request->fields.max_memory_percent : 90;
     long long incoming = (long long)shard->incoming_bytes, gain = incoming - (long long)shard->progress.bytes;
     long long limit = probe ? probe->info.maxmemory : 0;
@@ -110,23 +104,23 @@ bool kw_mover_check_keys(struct kw_family_mover *mover, const struct kw_family_p
     uint64_t limit_ms = kw_mover_pause_limit_ms(mover);
     mover->largest = found->largest;
     if (limit_ms && mover->round.conflict[0]) {
-        kw_mover_reject(mover, KW_FAMILY_FAILED, "%s", mover->round.conflict);
-        return kw_mover_unless_forced(mover);
+        mover->outcome.needs_force = true;
+        return kw_mover_reject(mover, KW_FAMILY_FAILED, "%s", mover->round.conflict);
     }
     if (found->largest > WHOLE_BYTES_MAX)
         return kw_mover_reject(mover, KW_FAMILY_TOO_LARGE, "a key that cannot be read in parts is larger than %d MB",
                                WHOLE_BYTES_MAX >> 20);
     if (limit_ms && found->pause_us / 1000 > limit_ms / 2) {
-        kw_mover_reject(
+        mover->outcome.needs_force = true;
+        return kw_mover_reject(
             mover, KW_FAMILY_TOO_LARGE,
             "some keys cannot be copied while clients write to them, so the family would pause for up to %" PRIu64
             " ms",
             found->pause_us / 500);
-        return kw_mover_unless_forced(mover);
     }
     if (limit_ms && kw_mover_is_overdue(mover, found)) {
-        kw_mover_reject(mover, KW_FAMILY_TOO_LARGE, "clients write to the keys faster than they can be copied");
-        return kw_mover_unless_forced(mover);
+        mover->outcome.needs_force = true;
+        return kw_mover_reject(mover, KW_FAMILY_TOO_LARGE, "clients write to the keys faster than they can be copied");
     }
     for (unsigned i = 0; i < mover->round.count; i++)
         if (!check_memory(mover, &mover->round.shards[i])) return false;
@@ -139,10 +133,10 @@ void kw_mover_reject_late(struct kw_family_mover *mover) {
             mover, KW_FAMILY_BUSY,
             "a long script or a long or parked transaction uses its keys, or a client has an open MULTI on a node");
     } else if (mover->paused_ms && kw_mover_pause_limit_ms(mover)) {
+        mover->outcome.needs_force = true;
         kw_mover_reject(mover, KW_FAMILY_BUSY,
                         "a slow node or replica would have paused the keys for more than %" PRIu64 " ms",
                         kw_mover_pause_limit_ms(mover));
-        kw_mover_unless_forced(mover);
     } else if (kw_mover_check_cluster(mover)) {
         kw_mover_reject(mover, KW_FAMILY_BUSY, "a node is slow or unreachable");
     }

@@ -50,7 +50,7 @@ struct kw_mover_request {
 
 struct kw_family_mover {
     struct kw_task task;
-    struct kw_family_mover_options options;
+    struct kw_api *api; /* borrowed */
     struct kw_family_round round;
     STAILQ_HEAD(, kw_mover_request) queue;
     struct kw_mover_request *request; /* owned; NULL if the change was resumed */

@@ -14,6 +14,7 @@
 #include "cluster/keyspace/family_change.h"
 #include "cluster/migration/operation_record.h"
 #include "meta/families/move_internal.h"
+#include "meta/proxies/registry.h"
 
 enum {
     IDLE_MS = 250,
@@ -163,7 +164,7 @@ static void begin(struct kw_family_mover *mover) {
             mover->round.shards[i].progress = (struct kw_family_progress){0};
             mover->round.shards[i].incoming_bytes = 0;
             mover->round.shards[i].used_memory = 0;
-            kw_failover_query(mover->options.failover, mover->round.shards[i].primary.id);
+            kw_failover_query(mover->round.failover, mover->round.shards[i].primary.id);
         }
         kw_task_schedule(&mover->task, 0);
     }
@@ -172,7 +173,7 @@ static void begin(struct kw_family_mover *mover) {
 
 static bool awaits_proxies(struct kw_family_mover *mover) {
     if (kw_clock_ms() >= mover->recorded_ms + PROXIES_MS ||
-        mover->options.is_loaded(mover->options.ctx, kw_mover_version(mover, KW_FAMILIES_ROW)))
+        kw_api_proxies_acknowledged(mover->api, KW_PROXY_LOADED, kw_mover_version(mover, KW_FAMILIES_ROW)))
         return false;
     kw_task_schedule(&mover->task, 1);
     return true;
@@ -418,12 +419,12 @@ static void destroy(void *owner) {
     kw_free(mover);
 }
 
-struct kw_family_mover *kw_family_mover_new(uv_loop_t *loop, const struct kw_family_mover_options *options) {
+struct kw_family_mover *kw_family_mover_new(struct kw_api *api) {
     struct kw_family_mover *mover = kw_calloc(1, sizeof(*mover));
-    mover->options = *options;
-    mover->round = (struct kw_family_round){.task = &mover->task, .failover = options->failover};
+    mover->api = api;
+    mover->round = (struct kw_family_round){.task = &mover->task, .failover = api->failover};
     STAILQ_INIT(&mover->queue);
-    kw_task_init(&mover->task, loop, options->raft_node, run, destroy, mover);
+    kw_task_init(&mover->task, api->loop, api->raft_node, run, destroy, mover);
     kw_task_schedule(&mover->task, 0);
     return mover;
 }

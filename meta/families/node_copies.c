@@ -17,7 +17,7 @@ static void on_newer_families(void *ctx, const redisReply *reply) {
 
 /* Returns the serial of the families that a primary stores, or -1 if it cannot store any now. */
 static long long serial_on(const struct kw_family_mover *mover, const struct kw_map_node *node) {
-    const struct kw_probe *probe = node->primary ? kw_failover_probe(mover->options.failover, node->id) : NULL;
+    const struct kw_probe *probe = node->primary ? kw_failover_probe(mover->round.failover, node->id) : NULL;
     bool is_ready = probe && probe->health == KW_HEALTH_UP && probe->info_ms && probe->info.has_module;
     return is_ready ? probe->info.families_serial : -1;
 }
@@ -45,7 +45,7 @@ bool kw_mover_reconcile(struct kw_family_mover *mover) {
         long long serial = serial_on(mover, &shard->primary);
         if (serial < 0 || serial == (long long)version || !kw_control_link_is_up(shard->link)) continue;
         if (active) kw_mover_send_state(mover, shard, KW_NODES_SETTLED, active);
-        kw_failover_query(mover->options.failover, shard->primary.id);
+        kw_failover_query(mover->round.failover, shard->primary.id);
         if (!adopts || serial != newest) continue;
         mover->step = KW_MOVER_ADOPTING;
         kw_node_command_words(&call, "KW.FAMILIES 0");

@@ -34,13 +34,10 @@ static struct kw_families *edit_undo(void *ctx, const struct kw_families *from, 
 
 static kw_family_done_fn on_undone;
 
-static uint64_t step_limit_ms(const struct kw_learning_job *job) {
-    return job->pending ? KW_FAMILIES_PAUSE_MS : KW_LEARNING_PAUSE_MS;
-}
-
-static void undo(struct kw_learning_job *job, uint64_t max_pause_ms, uint64_t min_shard_bytes) {
+static void undo(struct kw_learning_job *job, bool forces, uint64_t min_shard_bytes) {
+    uint64_t limit_ms = job->pending ? KW_FAMILIES_PAUSE_MS : KW_LEARNING_PAUSE_MS;
     kw_api_families_change(job->api,
-                           &(struct kw_family_request){edit_undo, on_undone, job, .max_pause_ms = max_pause_ms,
+                           &(struct kw_family_request){edit_undo, on_undone, job, .max_pause_ms = forces ? 0 : limit_ms,
                                                        .min_shard_bytes = min_shard_bytes});
 }
 
@@ -52,12 +49,12 @@ static void on_undone(void *ctx, const struct kw_family_outcome *outcome) {
     if (!outcome->error && job->step <= job->share) {
         job->has_narrowed = true;
         job->step *= 2;
-        undo(job, step_limit_ms(job), 0);
+        undo(job, false, 0);
     } else if (is_large && job->share > 0 && job->step > 1) {
         job->step = moved / 4 + 1 < job->step ? moved / 4 + 1 : 1;
-        undo(job, step_limit_ms(job), 0);
+        undo(job, false, 0);
     } else if (is_large && outcome->needs_force && job->pending) {
-        undo(job, 0, 0);
+        undo(job, true, 0);
     } else {
         kw_learning_job_end(job, outcome);
     }
@@ -80,7 +77,7 @@ bool kw_learning_undo_next(struct kw_api *api) {
             struct kw_learning_job *job = kw_learning_job_new(api, NULL);
             job->queues[job->count++] = queue->queue;
             job->step = PROBE_SHARE;
-            undo(job, KW_LEARNING_PAUSE_MS,
+            undo(job, false,
                  has_begun ? 0 : (uint64_t)info->used_memory / 100 * CULPRIT_PERCENT / KW_SHARE_ALL * PROBE_SHARE);
             return true;
         }
@@ -93,5 +90,5 @@ void kw_learning_handle_del(struct kw_api_call *call) {
     snprintf(job->queues[job->count++].prefix, KW_QUEUE_PREFIX_SIZE, "%.*s", (int)call->args[0].len,
              call->args[0].data);
     job->step = KW_SHARE_ALL + 1;
-    undo(job, step_limit_ms(job), 0);
+    undo(job, false, 0);
 }
