@@ -75,7 +75,7 @@ static void recheck_keys(bool are_replaced) {
 static void on_timer(void) {
     kw_handover_tick(true);
     kw_divergence_tick();
-    if (kw_lease_file_is_diverged()) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
+    if (kw_lease_file->is_diverged) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
     kw_aof_invalidate();
     kw_databases_tick();
     kw_followed_tick();

@@ -58,7 +58,7 @@ static void check_loaded_file(kw_aof_record *record) {
 }
 
 void kw_aof_on_loading(bool finished) {
-    kw_aof_record record = kw_lease_file_aof();
+    kw_aof_record record = kw_lease_file->aof;
     recorded_offset = 0;
     if (has_started_up) {
         record.is_outdated = true;
@@ -71,7 +71,7 @@ void kw_aof_on_loading(bool finished) {
 
 /* The server has flushed the file. If it is shorter at the next start, an operator has repaired or restored it. */
 void kw_aof_on_shutdown(void) {
-    kw_aof_record record = kw_lease_file_aof();
+    kw_aof_record record = kw_lease_file->aof;
     record.size = 0;
     if (has_started_up && !kw_node_primary_id()[0]) kw_lease_file_save_aof(record);
 }
@@ -94,7 +94,7 @@ static bool update(void) {
         kw_aof_info file = kw_info_aof();
         if ((kw_node_primary_id()[0] && !(flags & RM_IS_REPLICA)) || !file.has_synced) return false;
         record.offset = file.offset;
-        record.is_outdated = kw_lease_file_aof().is_outdated && file.is_rewriting;
+        record.is_outdated = kw_lease_file->aof.is_outdated && file.is_rewriting;
         record.size = file.size + file.buffered;
         record.omits_base = file.base_size == 0;
     }
@@ -136,6 +136,6 @@ void kw_aof_on_replconf(rm_command *replconf) {
 }
 
 void kw_aof_print_info(rm_info_context *info) {
-    rm.InfoAddFieldLongLong(info, "lacks_aof", kw_lease_file_aof().is_outdated || kw_lease_file_is_unsaved());
+    rm.InfoAddFieldLongLong(info, "lacks_aof", kw_lease_file->aof.is_outdated || kw_lease_file_is_unsaved());
     rm.InfoAddFieldLongLong(info, "aof_offset", loaded_offset);
 }

@@ -42,13 +42,13 @@ static bool has_new_errors(void) {
 
 bool kw_divergence_check(void) {
     if (!kw_node_own_id()[0]) return false;
-    if (has_new_errors() && kw_node_primary_id()[0] && !kw_lease_file_is_diverged()) {
+    if (has_new_errors() && kw_node_primary_id()[0] && !kw_lease_file->is_diverged) {
         rm.Log(kw_context, "warning",
                "This replica has rejected a write of its primary. It confirms no writes and is not promoted "
                "automatically until a full synchronization. If the primary runs a newer release, upgrade this node.");
         kw_lease_file_save_diverged(true);
     }
-    return kw_node_primary_id()[0] && kw_lease_file_is_diverged();
+    return kw_node_primary_id()[0] && kw_lease_file->is_diverged;
 }
 
 void kw_divergence_on_replconf(rm_command *replconf) {
@@ -58,7 +58,7 @@ void kw_divergence_on_replconf(rm_command *replconf) {
 /* The cluster's timer makes the node replicate again. After a forced promotion, its data is the shard's data. */
 void kw_divergence_tick(void) {
     if (!kw_divergence_check()) {
-        if (kw_lease_file_is_diverged()) kw_lease_file_save_diverged(false);
+        if (kw_lease_file->is_diverged) kw_lease_file_save_diverged(false);
         has_left = false;
         return;
     }
@@ -71,8 +71,8 @@ void kw_divergence_tick(void) {
 void kw_divergence_on_loading(uint64_t phase) {
     if (phase == RM_LOADING_ENDED && is_copying) {
         (void)has_new_errors(); /* they concern the data that was replaced */
-        if (kw_lease_file_is_diverged()) next_repair_us = rm.MonotonicMicroseconds() + REPAIR_INTERVAL_US;
-        if (kw_lease_file_is_diverged()) kw_lease_file_save_diverged(false);
+        if (kw_lease_file->is_diverged) next_repair_us = rm.MonotonicMicroseconds() + REPAIR_INTERVAL_US;
+        if (kw_lease_file->is_diverged) kw_lease_file_save_diverged(false);
         has_left = false;
     }
     is_copying = phase == RM_LOADING_FROM_PRIMARY;

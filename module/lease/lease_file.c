@@ -11,18 +11,10 @@
 #include "module/server/node_table.h"
 #include "module/server/settings.h"
 
-/* The lease file, in the host's byte order. Increase the version when the layout changes. */
 enum { FILE_VERSION = 2 };
 
-static struct {
-    uint64_t version;
-    uint64_t checksum; /* of the remaining fields */
-    uint64_t epoch;
-    kw_order order;
-    kw_slot_set dropped;
-    kw_aof_record aof;
-    int64_t is_diverged;
-} saved;
+static kw_lease_record saved;
+const kw_lease_record *const kw_lease_file = &saved;
 static char file_name[KW_SETTING_SIZE + sizeof "keyway-.lease" + RM_NODE_ID_LENGTH];
 static bool enabled, has_file;
 static bool write_failed; /* the file is out of date */
@@ -96,10 +88,6 @@ void kw_lease_file_save_order(const kw_order *order) {
     if (has_file) (void)write_file(false);
 }
 
-const kw_order *kw_lease_file_order(void) {
-    return &saved.order;
-}
-
 void kw_lease_file_save_aof(kw_aof_record record) {
     bool durably = record.is_outdated && (!saved.aof.is_outdated || write_failed);
     if (memcmp(&saved.aof, &record, sizeof record) == 0 && !write_failed) return;
@@ -111,17 +99,9 @@ bool kw_lease_file_is_unsaved(void) {
     return has_file && write_failed;
 }
 
-kw_aof_record kw_lease_file_aof(void) {
-    return saved.aof;
-}
-
 void kw_lease_file_save_diverged(bool is_diverged) {
     saved.is_diverged = is_diverged;
     if (has_file) (void)write_file(is_diverged);
-}
-
-bool kw_lease_file_is_diverged(void) {
-    return saved.is_diverged;
 }
 
 bool kw_lease_file_disable(void) {
@@ -138,17 +118,9 @@ bool kw_lease_file_is_enabled(void) {
     return enabled;
 }
 
-uint64_t kw_lease_file_epoch(void) {
-    return saved.epoch;
-}
-
 void kw_lease_file_forget_epoch(void) {
     saved.epoch = 0;
     if (has_file) (void)write_file(false);
-}
-
-const kw_slot_set *kw_lease_file_dropped(void) {
-    return &saved.dropped;
 }
 
 void kw_lease_file_add_dropped(const kw_slot_set *slots) {

@@ -16,6 +16,19 @@ typedef struct {
     int64_t boot_id;     /* of the host when this was recorded, or 0 */
 } kw_aof_record;
 
+/* The file, in the host's byte order. Increase FILE_VERSION when the layout changes. */
+typedef struct {
+    uint64_t version;
+    uint64_t checksum; /* of the remaining fields */
+    uint64_t epoch;    /* the one that the leader knows, or 0 */
+    kw_order order;
+    kw_slot_set dropped; /* by the fence */
+    kw_aof_record aof;
+    int64_t is_diverged;
+} kw_lease_record;
+
+extern const kw_lease_record *const kw_lease_file; /* what this process, or else the previous one, has stored */
+
 /* Reads the node's lease file. Returns true if there is one, which means that the lease is enabled. */
 bool kw_lease_file_load(void);
 /*
@@ -24,26 +37,19 @@ bool kw_lease_file_load(void);
  */
 bool kw_lease_file_enable(uint64_t epoch);
 bool kw_lease_file_disable(void);
-/* Stores and returns the order. A power failure can bring back an earlier one, whose primary has no lease. */
+/* Stores the order. A power failure can bring back an earlier one, whose primary has no lease. */
 void kw_lease_file_save_order(const kw_order *order);
-const kw_order *kw_lease_file_order(void);
 /* Stores the record for the next process. A failed write is repeated with the next call. */
 void kw_lease_file_save_aof(kw_aof_record record);
 /* Returns true if the file is out of date, because its last update has failed. */
 bool kw_lease_file_is_unsaved(void);
-/* Returns what this process, or else the previous one, has stored. */
-kw_aof_record kw_lease_file_aof(void);
-/* Stores and returns whether the replica has diverged. Without a lease file, a restart forgets that. */
+/* Stores whether the replica has diverged. Without a lease file, a restart forgets that. */
 void kw_lease_file_save_diverged(bool is_diverged);
-bool kw_lease_file_is_diverged(void);
 /* Disables the lease without restoring any slots, because the node has left its cluster. */
 void kw_lease_file_forget(void);
 bool kw_lease_file_is_enabled(void);
-/* Returns the epoch that the leader knows, or 0. */
-uint64_t kw_lease_file_epoch(void);
 /* Call it when the role changes, because the leader does not know the epoch of a promoted node yet. */
 void kw_lease_file_forget_epoch(void);
-/* The slots that the fence has dropped. Adding some writes the file durably. */
-const kw_slot_set *kw_lease_file_dropped(void);
+/* Adding dropped slots writes the file durably. */
 void kw_lease_file_add_dropped(const kw_slot_set *slots);
 void kw_lease_file_clear_dropped(void);

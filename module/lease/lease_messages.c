@@ -65,7 +65,7 @@ static bool follows_order(void) {
 
 /* Call it whenever the order may have changed. */
 static void apply_order(void) {
-    const kw_order *before = kw_lease_file_order();
+    const kw_order *before = &kw_lease_file->order;
     if (rule.order.term == before->term) return;
     bool was_refused = before->term && strcmp(before->primary.bytes, kw_node_primary_id()) != 0;
     kw_lease_file_save_order(&rule.order);
@@ -83,7 +83,7 @@ static uint64_t refresh(void) {
         bool replica = kw_node_read_role();
         rm.GetRandomBytes((unsigned char *)&serial, sizeof serial);
         memcpy(self.bytes, kw_node_own_id(), sizeof self.bytes);
-        kw_rule_init(&rule, &self, kw_lease_file_load() ? kw_lease_file_order() : NULL, replica, serial >> 2, now);
+        kw_rule_init(&rule, &self, kw_lease_file_load() ? &kw_lease_file->order : NULL, replica, serial >> 2, now);
         has_restarted = rule.enabled;
         loaded = true;
     } else if (role_changed) {
@@ -350,7 +350,7 @@ static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) 
     if (!kw_rule_grant(&granted, serial, &order, peers.ids, peers.members, now))
         return rm.ReplyWithError(context, "TRYAGAIN the grant is out of date");
     /* A replaced primary must not take its successor's epoch for one of its own that the leader knows. */
-    if (strcmp(order.primary.bytes, kw_node_own_id()) != 0) epoch = kw_lease_file_epoch();
+    if (strcmp(order.primary.bytes, kw_node_own_id()) != 0) epoch = kw_lease_file->epoch;
     if (!kw_lease_file_enable(epoch)) return reply_saved(context, false);
     rule = granted;
     granted_tag = tag;

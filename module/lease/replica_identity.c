@@ -25,7 +25,7 @@ void kw_identity_announce(void) {
     if (!stale || !kw_node_own_id()[0]) return;
     stale = false;
     char note[RM_NODE_ID_LENGTH + 16];
-    if (kw_node_primary_id()[0] && kw_lease_file_is_diverged())
+    if (kw_node_primary_id()[0] && kw_lease_file->is_diverged)
         snprintf(note, sizeof note, "%s/%d", kw_lease_primary_id(), kw_divergence_newest_source());
     else
         snprintf(note, sizeof note, "%s", kw_lease_primary_id());

@@ -41,7 +41,7 @@ static uint64_t dropped_ms; /* when that was last done; 0 if they may have retur
 
 /* A successor may have taken the same epoch. The server would resolve that collision by taking the highest one. */
 static bool has_new_epoch(const kw_node_table *table) {
-    return kw_lease_file_epoch() && table->epoch != kw_lease_file_epoch();
+    return kw_lease_file->epoch && table->epoch != kw_lease_file->epoch;
 }
 
 /*
@@ -56,7 +56,7 @@ static void drop_slots(const kw_node_table *table) {
     rm.Log(kw_context, "warning", "Dropping this node's slots until it has a lease again. Its keys are kept.");
     kw_lease_file_add_dropped(&dropped); /* even if the write fails, the node must not win its slots back */
     (void)kw_node_table_change("DELSLOTSRANGE", &table->own, kept);
-    closes_links |= table->epoch != kw_lease_file_epoch();
+    closes_links |= table->epoch != kw_lease_file->epoch;
 }
 
 /*
@@ -68,9 +68,9 @@ static bool restore_slots(void) {
     if (!kw_node_table_read(&table, 0, NULL) ||
         (kw_lease_file_is_enabled() && !kw_node_table_read(&table, table.epoch, NULL)))
         return false;
-    for (size_t i = 0; i < sizeof table.outbid.bits; i++) table.outbid.bits[i] &= kw_lease_file_dropped()->bits[i];
+    for (size_t i = 0; i < sizeof table.outbid.bits; i++) table.outbid.bits[i] &= kw_lease_file->dropped.bits[i];
     return kw_node_table_change("DELSLOTSRANGE", &table.outbid, &table.assigned) &&
-           kw_node_table_change("ADDSLOTSRANGE", kw_lease_file_dropped(), &table.assigned) &&
+           kw_node_table_change("ADDSLOTSRANGE", &kw_lease_file->dropped, &table.assigned) &&
            kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "c", "SAVECONFIG"), "save the node table");
 }
 
@@ -129,7 +129,7 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
     }
     if (paused && !after_stall) drop_ms = now_ms;
     if (has_table &&
-        (now_ms >= drop_ms || table.epoch != kw_lease_file_epoch() || !kw_slots_are_empty(kw_lease_file_dropped()))) {
+        (now_ms >= drop_ms || table.epoch != kw_lease_file->epoch || !kw_slots_are_empty(&kw_lease_file->dropped))) {
         drop_ms = dropped_ms = now_ms;
         drop_slots(&table);
     }
@@ -146,13 +146,13 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
 /* This never starts a pause. The caller may have interrupted another module's command, which can still write. */
 void kw_fence_apply_if_epoch_is_new(uint64_t now_ms) {
     kw_node_table table;
-    if (!kw_fenced && kw_node_table_read(&table, 0, NULL) && table.epoch != kw_lease_file_epoch())
+    if (!kw_fenced && kw_node_table_read(&table, 0, NULL) && table.epoch != kw_lease_file->epoch)
         kw_fence_apply(false, now_ms);
 }
 
 void kw_fence_lift(bool replica) {
     if (!kw_fenced && !paused) return;
-    bool dropped = !kw_slots_are_empty(kw_lease_file_dropped());
+    bool dropped = !kw_slots_are_empty(&kw_lease_file->dropped);
     if (dropped && !replica && !restore_slots()) return; /* repeated in the next iteration of the event loop */
     if (dropped) kw_lease_file_clear_dropped();
     counts.restores += dropped && !replica;
@@ -178,7 +178,7 @@ void kw_fence_on_peer_restore(const char *peer) {
     for (long long i = 0, wanted = 2; i < KW_SLOTS && wanted > 0; i++) {
         long long slot = (start + i * STRIDE) % KW_SLOTS;
         if (!kw_slots_contain(&table.of_peer, slot) || kw_slots_contain(&table.importing, slot) ||
-            kw_slots_contain(kw_lease_file_dropped(), slot))
+            kw_slots_contain(&kw_lease_file->dropped, slot))
             continue;
         (void)kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "cl", "DELSLOTS", slot), "unassign a slot");
         wanted--;
