@@ -9,8 +9,6 @@
  * record is not synced, so it proves that a file is complete only if the host has not booted since. A primary that
  * cannot store it confirms nothing.
  */
-#include "module/lease/aof_record.h"
-
 #include <stdio.h>
 
 #include "module/lease/lease.h"

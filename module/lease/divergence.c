@@ -15,8 +15,6 @@
  * 'propagation-error-behavior panic-on-replicas' would also prevent the acknowledgment, but it crashes the replica, and
  * the restart then deletes its keys in the same way.
  */
-#include "module/lease/divergence.h"
-
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/server/calls.h"

@@ -1,6 +1,7 @@
-/* The primary's lease on this node. validity.h defines it. */
+/* The primary's lease on this node, which validity.h defines, and the guards of replication that it relies on. */
 #pragma once
 
+#include "module/lib/text.h"
 #include "module/server/api.h"
 
 void kw_lease_init(rm_context *context);
@@ -26,3 +27,51 @@ bool kw_lease_allows_copy(void);
 void kw_lease_leave_history(void);
 /* Call it only on a cluster node. */
 void kw_lease_print_info(rm_info_context *info);
+
+/* ---- aof_record.c: whether the append-only file has every write that this node has confirmed */
+
+/* Call it when the server starts to load data, and when it has finished. */
+void kw_aof_on_loading(bool finished);
+void kw_aof_on_shutdown(void);
+/* Records the writes that a REPLCONF confirms. If that fails on a primary, rewrites it so that it confirms nothing. */
+void kw_aof_on_replconf(rm_command *replconf);
+/* Requests an update of the record. Call it periodically. */
+void kw_aof_invalidate(void);
+/* Runs the requested update, if any. Call it before the server sends its replies. */
+void kw_aof_update(void);
+/* Call it for WAIT. It only saves work: the record is also stored in time without it. */
+void kw_aof_on_wait(void);
+/* Returns a primary's replication offset, and may update the record. */
+long long kw_aof_read_offset(void);
+void kw_aof_print_info(rm_info_context *info);
+
+/* ---- divergence.c: a replica that has rejected a command of its primary */
+
+/* Looks for new rejections. Returns true if the node is a replica that has diverged. */
+bool kw_divergence_check(void);
+/* Keeps a diverged replica from replying to its primary's request for an acknowledgment. */
+void kw_divergence_on_replconf(rm_command *replconf);
+/* Call it from the server's timer, after that has queued its own acknowledgment and before it is sent. */
+void kw_divergence_tick(void);
+void kw_divergence_on_loading(uint64_t phase);
+/* Returns the newest release that a diverged replica may copy now, or 0. The primary checks it with the next one. */
+int kw_divergence_newest_source(void);
+bool kw_divergence_may_copy(kw_text newest_source);
+
+/* ---- replica_identity.c: keeps a replica from copying a node that has taken over its primary's address, or claims its
+ * slots */
+
+/* Requests kw_identity_announce() to run again, because the role or the configuration has changed. */
+void kw_identity_invalidate(void);
+/* Adds the primary's ID to the replication handshake, if requested. Call it after kw_lease_enforce(). */
+void kw_identity_announce(void);
+/* Inspects a REPLCONF, and rewrites it. */
+void kw_identity_check(rm_command *replconf);
+
+/* ---- stall.c: which writes a stalled primary had not acknowledged */
+
+/* The filter sets it for every command except those with which a client waits for replicas. */
+extern bool kw_stall_may_have_written;
+
+void kw_stall_on_loop(bool after_sleep);
+void kw_stall_print_info(rm_info_context *info);

@@ -18,7 +18,6 @@
 
 #include "module/lease/lease_file.h"
 #include "module/lease/orders.h"
-#include "module/lease/replica_identity.h"
 #include "module/lease/stop_serving.h"
 #include "module/lease/validity.h"
 #include "module/lib/assert.h"

@@ -2,12 +2,9 @@
  * A replica names the primary of its order in its replication handshake. The node that it reaches closes the
  * connection unless that ID is its own. A diverged replica also names the newest release that it may copy.
  */
-#include "module/lease/replica_identity.h"
-
 #include <stdio.h>
 #include <string.h>
 
-#include "module/lease/divergence.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/server/node_table.h"

@@ -3,9 +3,7 @@
  * replies only between iterations of its event loop, so no later write was acknowledged before the end of the stall.
  * The metadata leader needs this to tell lost writes from unacknowledged ones (meta/failover/measure_lost_writes.c).
  */
-#include "module/lease/stall.h"
-
-#include "module/lease/aof_record.h"
+#include "module/lease/lease.h"
 #include "module/server/node_table.h"
 
 enum {
