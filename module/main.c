@@ -22,7 +22,6 @@
 #include "module/server/catalog.h"
 #include "module/server/clients.h"
 #include "module/server/info.h"
-#include "module/server/script_access.h"
 #include "module/server/stable_slots.h"
 #include "module/startup_settings_check.h"
 #include "module/subscriber_counts.h"
@@ -193,7 +192,6 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
     kw_channels_init(context);
     kw_transfer_init(context);
     kw_filter_init();
-    kw_script_access_init();
     kw_step_commands_init(&(kw_step_features){kw_families_block, kw_families_hide, kw_move_count_hidden,
                                               kw_families_update, kw_queues_admit_call});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */

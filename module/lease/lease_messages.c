@@ -24,6 +24,7 @@
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/info.h"
+#include "module/server/name_map.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
 #include "module/server/settings.h"
@@ -179,18 +180,13 @@ static void announce_restore(void) {
     ticks++;
 }
 
-static void on_restore(kw_node_id *sender, const unsigned char *payload) {
-    static rm_dict *tokens; /* the last one of each sender */
+static void on_restore(const kw_node_id *sender, const unsigned char *payload) {
+    static kw_name_map tokens; /* the last one of each sender, made odd because a map cannot store 0 */
+    uint32_t token;
     if (kw_server_is_busy() || strcmp(sender->bytes, kw_node_own_id()) == 0) return;
-    if (!tokens) tokens = rm.CreateDict(NULL);
-    uint32_t *last = rm.DictGetC(tokens, sender->bytes, KW_RULE_ID_LEN, NULL);
-    if (last && memcmp(last, payload, sizeof *last) == 0) return;
-    if (!last) {
-        last = rm.Calloc(1, sizeof *last);
-        rm.DictSetC(tokens, sender->bytes, KW_RULE_ID_LEN, last);
-    }
-    memcpy(last, payload, sizeof *last);
-    kw_fence_on_peer_restore(sender->bytes);
+    memcpy(&token, payload, sizeof token);
+    uintptr_t last = kw_names_set(&tokens, (kw_text){sender->bytes, KW_RULE_ID_LEN}, token | 1);
+    if (last != (token | 1)) kw_fence_on_peer_restore(sender->bytes);
 }
 
 static void on_message(rm_context *context, const char *sender_id, uint8_t type, const unsigned char *payload,

@@ -6,41 +6,29 @@
 
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
+#include "module/server/name_map.h"
 
 enum { MAX_INTERNAL_COMMANDS = 16 };
 
-static rm_dict *restricted_users, *proxy_secrets; /* sets, whose values are the dictionary itself */
+static kw_name_map restricted_users, proxy_secrets;
 static struct {
     const char *name;
     rm_command_fn *run;
 } internal_commands[MAX_INTERNAL_COMMANDS];
 static size_t internal_count;
 
-void kw_script_access_init(void) {
-    restricted_users = rm.CreateDict(NULL);
-    proxy_secrets = rm.CreateDict(NULL);
-}
-
-static bool contains(rm_dict *set, kw_text name) {
-    return name.length && rm.DictGetC(set, (void *)name.bytes, name.length, NULL);
-}
-
-static void add(rm_dict *set, kw_text name) {
-    if (name.length && !contains(set, name)) rm.DictSetC(set, (void *)name.bytes, name.length, set);
-}
-
 int kw_restrict_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 3) return rm.WrongArity(context);
     if (kw_text_of(argv[2]).length != KW_PROXY_SECRET_LENGTH) return rm.ReplyWithError(context, "ERR invalid secret");
-    add(restricted_users, kw_text_of(argv[1]));
-    add(proxy_secrets, kw_text_of(argv[2]));
+    (void)kw_names_set(&restricted_users, kw_text_of(argv[1]), true);
+    (void)kw_names_set(&proxy_secrets, kw_text_of(argv[2]), true);
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
 bool kw_script_access_admit(rm_context *context, kw_text secret) {
-    if (contains(proxy_secrets, secret)) return true;
+    if (secret.length && kw_names_get(&proxy_secrets, secret)) return true;
     rm_string *user = rm.GetCurrentUserName(context);
-    bool is_restricted = contains(restricted_users, kw_text_of(user));
+    bool is_restricted = kw_names_get(&restricted_users, kw_text_of(user));
     rm.FreeString(context, user);
     if (is_restricted) rm.ReplyWithError(context, "ERR Unknown Redis command called from script");
     return !is_restricted;

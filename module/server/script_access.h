@@ -6,7 +6,6 @@
 
 enum { KW_PROXY_SECRET_LENGTH = 32 };
 
-void kw_script_access_init(void);
 rm_command_fn kw_restrict_command; /* KW.RESTRICT user secret */
 /* Registers a command that the scripts of a restricted user cannot call. `name` must be static. */
 bool kw_script_access_register(rm_context *context, const char *name, rm_command_fn *run, const char *flags);

@@ -599,7 +599,7 @@ static void reset(void) {
     fire(RM_EVENT_MODULE, 0, NULL);
     for (dict_entry *entry = server.entries, *next; entry; entry = next) {
         next = entry->next;
-        if (entry->value == entry->dict)
+        if ((uintptr_t)entry->value == 1)
             fake_DictDelC(entry->dict, entry->key->bytes, entry->key->length, NULL); /* KW.RESTRICT */
     }
     CHECK(kw_locked_slots == 0 && kw_tracked_clients == 0 && !kw_pause_has_postponed() && server.allocations == 0);
