@@ -290,9 +290,9 @@ uint64_t kw_families_serial(void) {
  * A metadata service that was restored from a backup can ask for the end of a change that has long ended, and the other
  * way. A node therefore deletes keys only if it is in the middle of that change, and otherwise settles at once.
  */
-const char *kw_families_set(rm_context *context, rm_string **args, bool *is_same_change) {
+const char *kw_families_set(rm_context *context, const kw_text *args, bool *is_same_change) {
     kw_text fields[STATE_FIELDS] = {[AUTHOR] = {kw_node_own_id(), strlen(kw_node_own_id())}};
-    for (int i = 0; i < AUTHOR; i++) fields[i] = kw_text_of(args[i]);
+    for (int i = 0; i < AUTHOR; i++) fields[i] = args[i];
     *is_same_change = kw_families_phase != KW_MOVE_SETTLED && kw_text_equals(fields[FROM], state.fields[FROM]) &&
                       kw_text_equals(fields[TO], state.fields[TO]);
     bool discards = kw_text_is(fields[PHASE], "discarding"), cleans = kw_text_is(fields[PHASE], "cleaning");

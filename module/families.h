@@ -25,7 +25,7 @@ extern bool kw_families_are_stale; /* set it when the function libraries may hav
 
 rm_command_fn kw_families_command, kw_hides_command;
 /* Applies and stores the arguments of KW.MOVE SET. Returns an error, or NULL. */
-const char *kw_families_set(rm_context *context, rm_string **args, bool *is_same_change);
+const char *kw_families_set(rm_context *context, const kw_text *args, bool *is_same_change);
 uint64_t kw_families_serial(void);
 /* Returns what the change means for a key. With KW_KEY_MOVES, copies the new name to `arena` if that is not NULL. */
 enum kw_key_fate kw_families_fate(kw_text name, kw_arena *arena, kw_text *new_name);

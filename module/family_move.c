@@ -12,7 +12,6 @@
 #include <stdio.h>
 
 #include "module/families.h"
-#include "module/lease/stop_serving.h"
 #include "module/lib/resp.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"
@@ -234,7 +233,7 @@ static void on_scanned(rm_context *context, rm_string *name, rm_key *key, void *
 /* Appends the new slot and the size of each original to `sizes`, each followed by a space. */
 static void scan(rm_context *context, kw_buffer *sizes) {
     kw_buffer originals = {.arena = sizes->arena};
-    kw_part part = kw_transfer_part(context, sizes->arena, 0);
+    kw_part part = kw_transfer_part(sizes->arena, 0);
     if (!found.cursor) found.cursor = rm.ScanCursorCreate();
     for (uint64_t end_us = rm.MonotonicMicroseconds() + STEP_US;
          !found.is_scanned && rm.MonotonicMicroseconds() < end_us; originals.length = 0) {
@@ -356,7 +355,7 @@ static bool is_copied(void) {
 static void send_round(rm_context *context, kw_arena *arena, long long budget, kw_text ack) {
     bool is_frozen = kw_families_phase == KW_MOVE_FROZEN;
     long long bonus = 2LL * KEY_BYTES * (long long)sending.created;
-    kw_part part = kw_transfer_part(context, arena, budget);
+    kw_part part = kw_transfer_part(arena, budget);
     sending.large = kw_followed_read(&part, ack, (kw_follow_mode){.is_locked = is_frozen, .sets_expiry = is_frozen});
     part.budget = (part.budget > budget / 2 ? part.budget : budget / 2) + (bonus < budget ? bonus : budget);
     for (kw_text name; part.budget > 0 && kw_names_pop(&found.large, arena, &name); part.budget -= KEY_BYTES)
@@ -377,13 +376,13 @@ static void send_round(rm_context *context, kw_arena *arena, long long budget, k
     kw_transfer_send();
 }
 
-static bool start_sending(kw_arena *arena, rm_string **args, size_t count) {
+static bool start_sending(kw_arena *arena, const kw_text *args, size_t count) {
     kw_buffer nodes = {.arena = arena};
     stop_sending();
     memset(sending.owners, UINT8_MAX, sizeof sending.owners);
     sending.self = sending.node_count = count / 2;
     for (size_t i = 0; i < sending.node_count; i++) {
-        kw_text node = kw_text_of(args[2 * i]), slots = kw_text_of(args[2 * i + 1]);
+        kw_text node = args[2 * i], slots = args[2 * i + 1];
         if (slots.length != sizeof(kw_slot_set)) return false;
         if (kw_text_is(node, kw_node_own_id())) sending.self = i;
         for (int slot = 0; slot < KW_SLOTS; slot++)
@@ -409,12 +408,11 @@ static void apply_entry(rm_context *context, kw_part *part, const kw_transfer_en
 }
 
 /* The markers keep the copies out of the clients' keyspace notifications. */
-static int apply_rounds(rm_context *context, rm_string **args, size_t count) {
+static int apply_rounds(rm_context *context, const kw_text *args, size_t count) {
     if (rm.GetNotifyKeyspaceEvents()) kw_mark_events(context, KW_TEXT("mute"));
     found.is_applying = true;
     rm.ReplyWithArray(context, (long)count / 2);
-    for (size_t i = 0; i + 1 < count; i += 2)
-        kw_transfer_apply(context, kw_text_of(args[i]), kw_text_of(args[i + 1]), apply_entry);
+    for (size_t i = 0; i + 1 < count; i += 2) kw_transfer_apply(context, args[i], args[i + 1], apply_entry);
     found.is_applying = false;
     if (rm.GetNotifyKeyspaceEvents()) kw_mark_events(context, KW_TEXT("end"));
     return RM_OK;
@@ -465,7 +463,7 @@ static bool has_migrating_slot(void) {
     return !kw_slots_are_empty(&table.migrating);
 }
 
-static int set_state(rm_context *context, kw_arena *arena, rm_string **args) {
+static int set_state(rm_context *context, kw_arena *arena, const kw_text *args) {
     kw_move_phase before = kw_families_phase;
     bool is_same_change;
     const char *error = kw_families_set(context, args, &is_same_change);
@@ -508,14 +506,15 @@ static int run_next(rm_context *context, kw_arena *arena, long long budget, kw_t
     return reply_with_progress(context, arena, is_done, kw_buffer_contents(&sizes));
 }
 
-static int run_move(rm_context *context, kw_arena *arena, rm_string **argv, size_t argc) {
-    kw_text action = kw_text_of(argv[1]);
+static int run_move(rm_context *context, kw_arena *arena, kw_list args) {
+    const kw_text *argv = args.items, action = argv[1];
+    size_t argc = args.count;
     uint64_t serial, budget;
     if (kw_text_is(action, "set") && argc == 2 + KW_FAMILIES_ARGUMENTS) return set_state(context, arena, argv + 2);
-    if (!kw_string_to_number(argv[2], INT64_MAX, &serial) || serial != kw_families_serial())
+    if (!kw_text_to_number(argv[2], INT64_MAX, &serial) || serial != kw_families_serial())
         return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
-    if (kw_text_is(action, "next") && argc == 5 && kw_string_to_number(argv[3], INT32_MAX, &budget))
-        return run_next(context, arena, (long long)budget, kw_text_of(argv[4]));
+    if (kw_text_is(action, "next") && argc == 5 && kw_text_to_number(argv[3], INT32_MAX, &budget))
+        return run_next(context, arena, (long long)budget, argv[4]);
     if (kw_text_is(action, "apply"))
         return is_sending() ? apply_rounds(context, argv + 3, argc - 3) : rm.ReplyWithError(context, COPY_IS_LOST);
     bool may_start =
@@ -525,14 +524,5 @@ static int run_move(rm_context *context, kw_arena *arena, rm_string **argv, size
 }
 
 int kw_move_command(rm_context *context, rm_string **argv, int argc) {
-    if (argc < 3) return rm.WrongArity(context);
-    if (!(rm.GetContextFlags(context) & RM_IS_CLUSTER))
-        return rm.ReplyWithError(context, "ERR this is not a cluster node");
-    if (kw_fenced) return kw_unleased_command(context, argv, argc);
-    kw_arena arena = {0};
-    kw_is_calling = true;
-    int result = run_move(context, &arena, argv, (size_t)argc);
-    kw_is_calling = false;
-    kw_arena_clear(&arena);
-    return result;
+    return argc < 3 ? rm.WrongArity(context) : kw_transfer_command(context, argv, argc, run_move);
 }

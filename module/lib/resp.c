@@ -73,12 +73,16 @@ static kw_list read_array(kw_arena *arena, kw_text *text, bool (*read_element)(k
     return (kw_list){items, head.children};
 }
 
+kw_list kw_text_read_strings(kw_arena *arena, kw_text *text) {
+    return read_array(arena, text, kw_text_read_bulk);
+}
+
 kw_list kw_reply_elements(kw_arena *arena, kw_text reply) {
     return read_array(arena, &reply, kw_text_read_reply);
 }
 
 kw_list kw_reply_strings(kw_arena *arena, kw_text reply) {
-    kw_list strings = read_array(arena, &reply, kw_text_read_bulk);
+    kw_list strings = kw_text_read_strings(arena, &reply);
     return reply.length == 0 ? strings : (kw_list){0};
 }
 

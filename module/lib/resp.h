@@ -15,6 +15,7 @@ typedef struct {
 bool kw_text_read_bulk(kw_text *text, kw_text *string);
 bool kw_text_read_token(kw_text *text, kw_token *token);
 bool kw_text_read_reply(kw_text *text, kw_text *reply);
+kw_list kw_text_read_strings(kw_arena *arena, kw_text *text); /* an array of bulk strings; empty instead of false */
 
 static inline bool kw_reply_is_error(kw_text reply) {
     return reply.length > 0 && reply.bytes[0] == '-';

@@ -13,13 +13,11 @@
  */
 #include "module/mover/slot_copies.h"
 
-#include "module/lease/stop_serving.h"
 #include "module/lib/resp.h"
 #include "module/lib/slots.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"
 #include "module/server/arguments.h"
-#include "module/server/calls.h"
 
 enum { VERB = 1, PEER, SLOT, MODE, ACK, BYTES }; /* the positions of the arguments */
 
@@ -74,7 +72,7 @@ static int send(rm_context *context, kw_arena *arena, kw_list args, int slot) {
     kw_text name = args.items[MODE];
     long long bytes = 0, change_cost = 0;
     (void)kw_text_to_integer(args.items[BYTES], &bytes);
-    kw_part part = kw_transfer_part(context, arena, bytes);
+    kw_part part = kw_transfer_part(arena, bytes);
     kw_follow_mode mode = {.is_foreign = kw_text_is(name, "foreign"), .closes_multi = true};
     mode.is_locked = !mode.is_foreign && !kw_text_is(name, "follow");
     bool is_current = kw_followed_by == &sending.follower && sending.slot == slot &&
@@ -137,7 +135,7 @@ void kw_parts_on_eviction(kw_text name) {
 static int run(rm_context *context, kw_arena *arena, kw_list args) {
     kw_text verb = args.items[VERB];
     uint64_t slot;
-    kw_part part = kw_transfer_part(context, arena, 0);
+    kw_part part = kw_transfer_part(arena, 0);
     if (kw_text_is(verb, "divides") && args.count == VERB + 2)
         return rm.ReplyWithLongLong(context, kw_value_type_of(&part, args.items[VERB + 1]) != NULL);
     if (kw_text_is(verb, "keys")) return reply_with_strings(context, kw_followed_list(arena), 0);
@@ -160,16 +158,5 @@ static int run(rm_context *context, kw_arena *arena, kw_list args) {
 }
 
 int kw_parts_command(rm_context *context, rm_string **argv, int argc) {
-    if (argc <= VERB) return rm.WrongArity(context);
-    if (!(rm.GetContextFlags(context) & RM_IS_CLUSTER))
-        return rm.ReplyWithError(context, "ERR this is not a cluster node");
-    if (kw_fenced) return kw_unleased_command(context, argv, argc);
-    kw_arena arena = {0};
-    kw_buffer args = {.arena = &arena};
-    for (int i = 0; i < argc; i++) kw_buffer_push(&args, kw_text_of(argv[i]));
-    kw_is_calling = true;
-    int result = run(context, &arena, kw_buffer_list(&args));
-    kw_is_calling = false;
-    kw_arena_clear(&arena);
-    return result;
+    return argc <= VERB ? rm.WrongArity(context) : kw_transfer_command(context, argv, argc, run);
 }

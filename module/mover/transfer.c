@@ -1,6 +1,7 @@
 /* A message consists of bulk strings: the round's ID, that of the target's previous round, and the entries. */
 #include "module/mover/transfer.h"
 
+#include "module/lease/stop_serving.h"
 #include "module/lib/resp.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
@@ -52,8 +53,22 @@ static kw_text call(kw_arena *arena, kw_list argv, unsigned flags) {
     return kw_call_peek(reply).length ? kw_call_copy(arena, reply) : kw_call_recover_error(calling, arena, reply);
 }
 
-kw_part kw_transfer_part(rm_context *context, kw_arena *arena, long long budget) {
+int kw_transfer_command(rm_context *context, rm_string **argv, int argc, kw_transfer_fn *run) {
+    if (!(rm.GetContextFlags(context) & RM_IS_CLUSTER))
+        return rm.ReplyWithError(context, "ERR this is not a cluster node");
+    if (kw_fenced) return kw_unleased_command(context, argv, argc);
+    kw_arena arena = {0};
+    kw_buffer args = {.arena = &arena};
+    for (int i = 0; i < argc; i++) kw_buffer_push(&args, kw_text_of(argv[i]));
     calling = context;
+    kw_is_calling = true;
+    int result = run(context, &arena, kw_buffer_list(&args));
+    kw_is_calling = false;
+    kw_arena_clear(&arena);
+    return result;
+}
+
+kw_part kw_transfer_part(kw_arena *arena, long long budget) {
     return (kw_part){call, 0, arena, rm.Milliseconds(), budget, .steps.arena = arena};
 }
 
@@ -96,7 +111,7 @@ static kw_text apply_entries(rm_context *context, kw_text entries, kw_apply_fn *
          !fatal.length && kw_text_read_bulk(&entries, &entry.copy) && kw_text_read_bulk(&entries, &entry.tag) &&
          kw_text_read_bulk(&entries, &entry.event) && kw_text_read_bulk(&entries, &entry.steps);
          kw_arena_reset(&scratch)) {
-        kw_part part = kw_transfer_part(context, &scratch, 0);
+        kw_part part = kw_transfer_part(&scratch, 0);
         apply(context, &part, &entry);
         if (!part.error.length) continue;
         kw_text error = kw_arena_copy(ack->arena, kw_reply_head(part.error).text);

@@ -25,8 +25,11 @@ typedef enum {
 } kw_round;
 
 void kw_transfer_init(rm_context *context);
-/* Returns a new part whose commands run in the current command. Set kw_is_calling while it is in use. */
-kw_part kw_transfer_part(rm_context *context, kw_arena *arena, long long budget);
+/* Runs a command of the leader, unless the node is fenced. The filter ignores the calls that `run` makes. */
+typedef int kw_transfer_fn(rm_context *context, kw_arena *arena, kw_list args);
+int kw_transfer_command(rm_context *context, rm_string **argv, int argc, kw_transfer_fn *run);
+/* Returns a new part whose commands run in such a command. */
+kw_part kw_transfer_part(kw_arena *arena, long long budget);
 
 /* ---- On a source */
 

@@ -111,20 +111,10 @@ static const struct {
     {"set-pending", 4, set_pending},
 };
 
-/* Returns an empty list if the step is malformed. */
-static kw_list take_step(kw_arena *arena, kw_text *steps) {
-    kw_token head;
-    if (!kw_text_read_token(steps, &head)) return (kw_list){0};
-    kw_text *items = kw_arena_alloc(arena, head.children * sizeof *items);
-    for (size_t i = 0; i < head.children; i++)
-        if (!kw_text_read_bulk(steps, &items[i])) return (kw_list){0};
-    return (kw_list){items, head.children};
-}
-
 void kw_part_apply(kw_part *part, kw_text copy, kw_text steps) {
     enum { OPERATIONS = sizeof operations / sizeof *operations };
     while (steps.length && !part->error.length) {
-        kw_list step = take_step(part->arena, &steps);
+        kw_list step = kw_text_read_strings(part->arena, &steps);
         size_t i = 0;
         while (i < OPERATIONS && !kw_text_is(kw_list_at(step, 0), operations[i].name)) i++;
         if (i < OPERATIONS && step.count >= operations[i].min_count)

@@ -23,10 +23,6 @@ static inline kw_list kw_part_elements(kw_part *part, kw_list argv) {
     return kw_reply_elements(part->arena, kw_part_call(part, argv));
 }
 
-static inline kw_list kw_part_strings(kw_part *part, kw_list argv) {
-    return kw_reply_strings(part->arena, kw_part_call(part, argv));
-}
-
 static inline void kw_part_add(kw_part *part, kw_list step) {
     kw_buffer_strings(&part->steps, step);
 }
