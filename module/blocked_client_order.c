@@ -217,21 +217,18 @@ void kw_queues_tick(void) {
 
 /* ---- Turns */
 
-static int reply_with_turn(rm_context *context, rm_string **argv, int argc) {
-    (void)argv, (void)argc;
+static int reply_with_turn(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
 /* CLIENT UNBLOCK needs this callback. The ticket keeps its handle, which the server frees only in UnblockClient(). */
-static int reply_canceled(rm_context *context, rm_string **argv, int argc) {
-    (void)argv, (void)argc;
+static int reply_canceled(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
     return rm.ReplyWithNull(context);
 }
 
 /* The server runs the connection's next command before it reads from any other. */
-static void on_passed(rm_context *context, void *data) {
+static void on_passed(rm_context *context KW_UNUSED, void *data) {
     queue *q = data;
-    (void)context;
     KW_MODULE_ASSERT(q->passing > 0);
     q->passing--;
     settle(q);

@@ -157,8 +157,7 @@ static int lease_command(rm_context *context, rm_string **argv, int argc) {
     return result;
 }
 
-static int version_command(rm_context *context, rm_string **argv, int argc) {
-    (void)argv, (void)argc;
+static int version_command(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
     return rm.ReplyWithLongLong(context, KW_MODULE_VERSION);
 }
 
@@ -200,7 +199,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.call", kw_call_command, "write no-slowlog"},
         {"kw.call_ro", kw_call_command, "no-slowlog"},
     };
-    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
         const char *name = commands[i].name, *flags = commands[i].flags;
         rm_command_fn *run = commands[i].run;
         /* A step checks its caller itself. The filter puts the others in the place of a script's call. */

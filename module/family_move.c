@@ -224,8 +224,7 @@ static void check_job(kw_part *part, kw_text name, int type) {
         note_conflict(name, KW_TEXT("and many like it are named like jobs, but are not jobs"));
 }
 
-static void on_scanned(rm_context *context, rm_string *name, rm_key *key, void *originals) {
-    (void)context, (void)key;
+static void on_scanned(rm_context *context KW_UNUSED, rm_string *name, rm_key *key KW_UNUSED, void *originals) {
     if (note_key(kw_text_of(name), true) == ORIGINALS && kw_families_phase == KW_MOVE_SCANNING)
         kw_buffer_push(originals, kw_arena_copy(((kw_buffer *)originals)->arena, kw_text_of(name)));
 }
@@ -397,8 +396,7 @@ static bool start_sending(kw_arena *arena, const kw_text *args, size_t count) {
 
 /* ---- Receiving and deleting */
 
-static void apply_entry(rm_context *context, kw_part *part, const kw_transfer_entry *entry) {
-    (void)context;
+static void apply_entry(rm_context *context KW_UNUSED, kw_part *part, const kw_transfer_entry *entry) {
     if (!kw_families_hide(entry->copy)) part->error = KW_TEXT("-ERR invalid part\r\n");
     kw_part_apply(part, entry->copy, entry->steps);
     uintptr_t type = kw_text_is(entry->event, "evicted") ? RM_ON_EVICTED : RM_ON_EXPIRED;
@@ -448,9 +446,9 @@ static int reply_with_progress(rm_context *context, kw_arena *arena, bool is_don
     for (size_t i = 0; is_sending() && i < sending.node_count; i++)
         kw_buffer_append(&targets, kw_transfer_has_entries(i) ? "1" : "0", 1);
     const kw_text texts[] = {found.conflict, sizes, kw_transfer_id(), kw_buffer_contents(&targets)};
-    rm.ReplyWithArray(context, (long)(sizeof numbers / sizeof *numbers + sizeof texts / sizeof *texts));
-    for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) rm.ReplyWithLongLong(context, numbers[i]);
-    for (size_t i = 0; i < sizeof texts / sizeof *texts; i++)
+    rm.ReplyWithArray(context, (long)(KW_ARRAY_LEN(numbers) + KW_ARRAY_LEN(texts)));
+    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) rm.ReplyWithLongLong(context, numbers[i]);
+    for (size_t i = 0; i < KW_ARRAY_LEN(texts); i++)
         rm.ReplyWithStringBuffer(context, texts[i].length ? texts[i].bytes : "", texts[i].length);
     return RM_OK;
 }

@@ -113,8 +113,7 @@ static void on_disconnect(const rm_client_info *client) {
     kw_channels_forget_client(client->id);
 }
 
-static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
-    (void)context;
+static void on_server_event(rm_context *context KW_UNUSED, rm_event event, uint64_t phase, void *data) {
     switch (event.id) {
     case RM_EVENT_LOOP: on_loop(phase == RM_LOOP_AFTER_SLEEP); break;
     case RM_EVENT_CRON: on_timer(); break;
@@ -166,15 +165,14 @@ static bool subscribe(rm_context *context) {
     static const uint64_t events[] = {RM_EVENT_ROLE,   RM_EVENT_LOOP,        RM_EVENT_CLIENT, RM_EVENT_CONFIG,
                                       RM_EVENT_FLUSH,  RM_EVENT_LOADING,     RM_EVENT_CRON,   RM_EVENT_SHUTDOWN,
                                       RM_EVENT_MODULE, RM_EVENT_PRIMARY_LINK};
-    for (size_t i = 0; i < sizeof events / sizeof *events; i++)
+    for (size_t i = 0; i < KW_ARRAY_LEN(events); i++)
         if (rm.SubscribeToServerEvent(context, (rm_event){events[i], 1}, on_server_event) != RM_OK) return false;
     if (rm.GetContextFlags(context) & RM_IS_CLUSTER && rm.RegisterInfoFunc) rm.RegisterInfoFunc(context, print_info);
     int types = RM_ON_GENERIC | RM_ON_HASH | RM_ON_EXPIRED | RM_ON_EVICTED | RM_ON_LOADED;
     return rm.SubscribeToKeyspaceEvents(context, types, on_key_event) == RM_OK;
 }
 
-int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
-    (void)argv, (void)argc;
+int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
     if (kw_context) return RM_ERROR; /* already loaded */
     if (!kw_api_load(context)) return RM_ERROR;
 
@@ -203,7 +201,6 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
 }
 
 /* Unloading would silently lift every lock. */
-int RedisModule_OnUnload(rm_context *context) {
-    (void)context;
+int RedisModule_OnUnload(rm_context *context KW_UNUSED) {
     return RM_ERROR;
 }

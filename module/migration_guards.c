@@ -155,8 +155,7 @@ static void on_prepared(const bus_message *message) {
 /* ---- the target */
 
 /* A timer. The server has replicated the previous timer's command by now. */
-static void request_acknowledgments(rm_context *context, void *data) {
-    (void)data;
+static void request_acknowledgments(rm_context *context, void *data KW_UNUSED) {
     if (state.stage != HOLDING || rm.AvoidReplicaTraffic()) return;
     state.offset = kw_info_replication(false).offset;
     kw_replication_request_acks(context);
@@ -168,8 +167,7 @@ static void request_acknowledgments(rm_context *context, void *data) {
  *
  * This is a timer, because Valkey replicates nothing but the stream itself while it runs a command of the stream.
  */
-static void complete_on_replicas(rm_context *context, void *data) {
-    (void)data;
+static void complete_on_replicas(rm_context *context, void *data KW_UNUSED) {
     if (state.stage != HOLDING || rm.AvoidReplicaTraffic()) return;
     if (kw_atomic_complete_on_replicas(context, state.message.job, state.peer, state.first_slot))
         rm.CreateTimer(context, 0, request_acknowledgments, NULL);
@@ -246,9 +244,8 @@ static void replicate_takeover(rm_context *context, void *data) {
     if (rm.ClusterEnableTrim) rm.ClusterEnableTrim(context);
 }
 
-static void on_message(rm_context *context, const char *sender, uint8_t type, const unsigned char *payload,
+static void on_message(rm_context *context KW_UNUSED, const char *sender, uint8_t type, const unsigned char *payload,
                        uint32_t length) {
-    (void)context;
     bus_message message;
     if (!state.guarded || length != sizeof message || memcmp(sender, state.peer, ID_LENGTH) != 0) return;
     memcpy(&message, payload, sizeof message);

@@ -110,9 +110,8 @@ static void count_shard_channel(kw_text name, int change) {
     if (change < 0 && kw_server_is_replica()) close_slot(name);
 }
 
-static void on_announcement(rm_context *context, const char *sender, uint8_t type, const unsigned char *payload,
-                            uint32_t length) {
-    (void)context, (void)type;
+static void on_announcement(rm_context *context KW_UNUSED, const char *sender, uint8_t type KW_UNUSED,
+                            const unsigned char *payload, uint32_t length) {
     if (length != sizeof announcement.slots) return;
     uint32_t announcer = kw_text_hash((kw_text){sender, RM_NODE_ID_LENGTH});
     uint64_t now = now_ms(), until_ms = hold_for(VALID_MS);

@@ -28,7 +28,7 @@ static const struct {
     KW_DATABASE_TAGS(X)
 #undef X
 };
-enum { DATABASES = sizeof databases / sizeof *databases };
+enum { DATABASES = KW_ARRAY_LEN(databases) };
 
 /* Bit n stands for database n. */
 static unsigned used;

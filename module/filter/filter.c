@@ -12,7 +12,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "module/blocked_client_order.h"
 #include "module/families.h"
 #include "module/filter/request.h"
@@ -71,7 +70,7 @@ static const struct {
     {"spublish", SPUBLISH},   {"config", CONFIG},
     {"wait", WAIT},           {"info", INFO},
 };
-#define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
+#define SPECIAL_COMMANDS KW_ARRAY_LEN(special_commands)
 
 static bool entered; /* the most recent script has called KW.ENTER */
 static bool may_have_queued_function;
@@ -119,7 +118,7 @@ void kw_filter_on_loop(void) {
 /* ---- Effects */
 
 static void apply(const effects *e) {
-    if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, sizeof e->rejected_slots / sizeof *e->rejected_slots);
+    if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, KW_ARRAY_LEN(e->rejected_slots));
     if (e->reserves) kw_reservation_set(e->reserved_slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
     if (e->sets_slot) kw_channels_on_setslot(e->set_slot, (kw_text){e->action, strlen(e->action)});
     if (e->runs_queued_function) may_have_queued_function = false;

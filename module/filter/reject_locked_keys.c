@@ -155,7 +155,7 @@ bool kw_reject_if_locked(request *r) {
         memcpy(r->effects.rejected_slots, slots, sizeof slots);
     } else {
         /* Redis 7.0 reports the unknown command without checking the login. */
-        kw_rejection_count_in(slots, sizeof slots / sizeof *slots);
+        kw_rejection_count_in(slots, KW_ARRAY_LEN(slots));
     }
     reject(r, flags & RM_IN_SCRIPT);
     return true;

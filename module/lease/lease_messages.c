@@ -189,9 +189,8 @@ static void on_restore(const kw_node_id *sender, const unsigned char *payload) {
     if (last != (token | 1)) kw_fence_on_peer_restore(sender->bytes);
 }
 
-static void on_message(rm_context *context, const char *sender_id, uint8_t type, const unsigned char *payload,
+static void on_message(rm_context *context KW_UNUSED, const char *sender_id, uint8_t type, const unsigned char *payload,
                        uint32_t length) {
-    (void)context;
     kw_node_id sender = {0};
     uint64_t now = refresh();
     memcpy(sender.bytes, sender_id, KW_RULE_ID_LEN);
@@ -224,8 +223,7 @@ static bool was_reset(void) {
            (rule.order.term && !kw_rule_leads(&rule) && rm.GetClusterSize() == 1);
 }
 
-static void on_tick(rm_context *context, void *data) {
-    (void)context, (void)data;
+static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
     uint64_t now = refresh();
     rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
     /* A restart has reset that setting. Until a leader sets it again, Redis could elect this node however old its data

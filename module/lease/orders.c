@@ -71,8 +71,7 @@ void kw_order_take_over_again(void) {
 }
 
 /* Unlike the events of the loop, this also runs during a busy script. */
-static void on_wakeup(void *data) {
-    (void)data;
+static void on_wakeup(void *data KW_UNUSED) {
     if (kw_takeover_is_due) kw_order_take_over_again();
 }
 

@@ -198,8 +198,7 @@ kw_fence_counts kw_fence_count(void) {
     return counts;
 }
 
-int kw_unleased_command(rm_context *context, rm_string **argv, int argc) {
-    (void)argv, (void)argc;
+int kw_unleased_command(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
     if (!kw_fenced && kw_server_is_in_script())
         return rm.ReplyWithError(context, "LOADING this node is running a script. Try again later");
     return rm.ReplyWithError(context, "LOADING " KW_NO_LEASE ", so its data may be out of date");

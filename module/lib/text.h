@@ -1,11 +1,10 @@
 /* Borrowed strings, lists of them, and the numbers in them. A parser accepts any bytes. */
 #pragma once
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <string.h>
 #include <strings.h>
+
+#include "base/base.h"
 
 /* Borrowed bytes. */
 typedef struct {

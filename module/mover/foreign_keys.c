@@ -117,8 +117,7 @@ static const struct command {
     {0},
 };
 
-static kw_text call(kw_arena *arena, kw_list argv, unsigned flags) {
-    (void)flags;
+static kw_text call(kw_arena *arena, kw_list argv, unsigned flags KW_UNUSED) {
     const struct command *command = commands;
     while (command->name && !kw_text_is(argv.items[0], command->name)) command++;
     if (!command->name || argv.count < 2 + command->min_count) return KW_TEXT("-ERR the slot is not open\r\n");

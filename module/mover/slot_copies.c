@@ -94,8 +94,7 @@ static int send(rm_context *context, kw_arena *arena, kw_list args, int slot) {
 
 /* ---- On the target */
 
-static void collect_name(rm_key *hash, rm_string *field, rm_string *value, void *names) {
-    (void)hash, (void)value;
+static void collect_name(rm_key *hash KW_UNUSED, rm_string *field, rm_string *value KW_UNUSED, void *names) {
     kw_buffer_push(names, kw_arena_copy(((kw_buffer *)names)->arena, kw_text_of(field)));
 }
 

@@ -42,8 +42,7 @@ static kw_text id_in(kw_text ack) {
     return (kw_text){ack.bytes, ack.length < ID_LENGTH ? ack.length : ID_LENGTH};
 }
 
-static kw_text call(kw_arena *arena, kw_list argv, unsigned flags) {
-    (void)flags;
+static kw_text call(kw_arena *arena, kw_list argv, unsigned flags KW_UNUSED) {
     rm_string **strings = kw_arena_alloc(arena, argv.count * sizeof(rm_string *));
     for (size_t i = 1; i < argv.count; i++) strings[i] = kw_string_new(argv.items[i]);
     const char *name = kw_arena_copy(arena, argv.items[0]).bytes;
@@ -83,9 +82,8 @@ static kw_text contents(const rm_string *string) {
     return string ? kw_text_of(string) : KW_TEXT("");
 }
 
-static void on_message(rm_context *context, const char *sender, uint8_t type, const unsigned char *payload,
-                       uint32_t length) {
-    (void)context, (void)type;
+static void on_message(rm_context *context KW_UNUSED, const char *sender, uint8_t type KW_UNUSED,
+                       const unsigned char *payload, uint32_t length) {
     source_state *source = kw_table_put(&sources, &sources_arena, (kw_text){sender, RM_NODE_ID_LENGTH}, sizeof *source);
     replace(&source->message, (kw_text){(const char *)payload, length});
 }
@@ -224,6 +222,6 @@ kw_round kw_transfer_advance(kw_text ack) {
 
 void kw_transfer_add(size_t target, const kw_transfer_entry *entry) {
     const kw_text fields[] = {entry->copy, entry->tag, entry->event, entry->steps};
-    for (size_t i = 0; i < sizeof fields / sizeof *fields && target < outgoing.count; i++)
+    for (size_t i = 0; i < KW_ARRAY_LEN(fields) && target < outgoing.count; i++)
         kw_buffer_bulk(&outgoing.targets[target].message, fields[i]);
 }

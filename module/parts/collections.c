@@ -52,8 +52,7 @@ static void reread(kw_part *part, kw_value *value, kw_list names, kw_text lookup
 
 /* ---- Sets */
 
-static void write_members(kw_part *part, kw_value *value, kw_list members) {
-    (void)value;
+static void write_members(kw_part *part, kw_value *value KW_UNUSED, kw_list members) {
     kw_part_add_all(part, TEXT("SADD"), members);
 }
 
@@ -103,8 +102,7 @@ const kw_value_type kw_hash_type = {"hash", "HLEN", HASH_EVENTS, true, false, re
 
 /* ---- Sorted sets. They are read from the highest score down, which is the cheapest order in which to insert them. */
 
-static void write_scores(kw_part *part, kw_value *value, kw_list pairs) {
-    (void)value;
+static void write_scores(kw_part *part, kw_value *value KW_UNUSED, kw_list pairs) {
     if (pairs.count < 2) return;
     kw_buffer_header(&part->steps, '*', (long long)(pairs.count | 1));
     kw_buffer_bulk(&part->steps, TEXT("ZADD"));

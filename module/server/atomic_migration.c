@@ -24,12 +24,11 @@ static void publish_import(rm_context *context, bool completed, int first_slot, 
     kw_mark_events(context, (kw_text){text, (size_t)length});
 }
 
-static void on_redis_migration(rm_context *context, rm_event event, uint64_t phase, void *data) {
-    (void)event;
+static void on_redis_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {
     static const kw_job_event events[] = {KW_JOB_IMPORTING, KW_JOB_FAILED, KW_JOB_COMPLETED,
                                           KW_JOB_EXPORTING, KW_JOB_FAILED, KW_JOB_COMPLETED}; /* by phase */
     const rm_redis_migration_info *info = data;
-    if (phase >= sizeof events / sizeof *events || info->slots->count == 0) return;
+    if (phase >= KW_ARRAY_LEN(events) || info->slots->count == 0) return;
     kw_slot_set slots = {0};
     for (int32_t i = 0; i < info->slots->count; i++)
         kw_slots_add(&slots, info->slots->ranges[i].first, info->slots->ranges[i].last);
@@ -40,12 +39,11 @@ static void on_redis_migration(rm_context *context, rm_event event, uint64_t pha
         publish_import(context, phase != RM_IMPORT_STARTED, info->slots->ranges[i].first, info->slots->ranges[i].last);
 }
 
-static void on_valkey_migration(rm_context *context, rm_event event, uint64_t phase, void *data) {
-    (void)event;
+static void on_valkey_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {
     static const kw_job_event events[] = {KW_JOB_IMPORTING, KW_JOB_EXPORTING, KW_JOB_FAILED,
                                           KW_JOB_FAILED,    KW_JOB_COMPLETED, KW_JOB_COMPLETED}; /* by phase */
     const rm_migration_info *info = data;
-    if (phase >= sizeof events / sizeof *events || info->range_count == 0) return;
+    if (phase >= KW_ARRAY_LEN(events) || info->range_count == 0) return;
     kw_slot_set slots = {0};
     for (uint32_t i = 0; i < info->range_count; i++) kw_slots_add(&slots, info->ranges[i].first, info->ranges[i].last);
     kw_stable_slots_on_job(&slots, events[phase] == KW_JOB_EXPORTING);

@@ -69,7 +69,7 @@ static bool is_independent_of_caller(kw_text name) {
     static const char *const names[] = {"cluster", "command", "dbsize", "echo",      "info", "keys",   "lastsave",
                                         "lolwut",  "memory",  "pubsub", "randomkey", "scan", "select", "time"};
     name.length = strcspn(name.bytes, "|");
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++)
         if (kw_text_is(name, names[i])) return true;
     return false;
 }

@@ -35,7 +35,7 @@ void kw_stable_slots_forget(void) {
 void kw_stable_slots_on_command(kw_text subcommand) {
     static const char *const reads[] = {"countkeysinslot", "getkeysinslot", "info", "keyslot", "links", "myid",
                                         "nodes",           "shards",        "slots"};
-    for (size_t i = 0; i < sizeof reads / sizeof *reads; i++)
+    for (size_t i = 0; i < KW_ARRAY_LEN(reads); i++)
         if (kw_text_is(subcommand, reads[i])) return;
     is_valid = is_settled = false;
     may_have_pending = true;
