@@ -4,8 +4,6 @@
  * interval, as a new leader does. The event history tells which failovers an operator started, so a new leader respects
  * them too.
  */
-#include <stdio.h>
-
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/log.h"

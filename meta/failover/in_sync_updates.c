@@ -9,7 +9,6 @@
  *
  * Each grant carries the order for the node's shard: the term and the primary that the map records.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"

@@ -1,5 +1,4 @@
 /* Executes the steps of a failover, as Raft records and as commands to the Redis nodes. A failed step is retried. */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/clock.h"

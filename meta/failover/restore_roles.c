@@ -5,7 +5,6 @@
  * - A stale claim has demoted a primary that cannot take over again by itself, or has won slots without demoting it.
  * - A replica keeps connecting to its primary's former address, or follows a former primary.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"

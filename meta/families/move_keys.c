@@ -10,7 +10,6 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/log.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/migration/operation_record.h"
 #include "meta/families/move_internal.h"

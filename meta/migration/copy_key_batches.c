@@ -17,7 +17,6 @@
  * If MIGRATE fails, the target may have the keys all the same, or get them later. The batch then stays locked until
  * ACCEPT has deleted those copies.
  */
-#include <hiredis/hiredis.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -3,7 +3,6 @@
  * spare (copy_key_batches.c) lists the keys that were not sent completely, which are deleted from the target, and has
  * the keys that a replaced target may have lost, which are restored.
  */
-#include <hiredis/hiredis.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -7,7 +7,6 @@
  * module does the rest (module/migration_guards.c). If the source has committed and the target fails, the leader
  * completes or revokes the handover once the target's shard has a primary again.
  */
-#include <hiredis/hiredis.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>

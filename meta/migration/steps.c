@@ -2,7 +2,6 @@
  * Executes migration steps on the Redis nodes. A step fans out one or more commands, and its progress is recorded once
  * all of them have succeeded. Any failure restarts the window.
  */
-#include <hiredis/hiredis.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>

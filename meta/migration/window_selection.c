@@ -2,7 +2,6 @@
  * MEASURE: selects the slots of the next window. Slots are measured in chunks, because measuring blocks the node. A
  * larger window needs fewer records, but clients are redirected for migrated keys until it completes.
  */
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 

@@ -13,7 +13,6 @@
  */
 #include "module/mover/slot_copies.h"
 
-#include "module/lib/resp.h"
 #include "module/lib/slots.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"
