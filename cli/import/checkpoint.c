@@ -5,7 +5,7 @@
  *   scope WORD
  *   databases MASK
  *   writers PROXY CLIENT-ID...                                   (unless every write of the run has finished)
- *   target HISTORY EVICTIONS MAPPING
+ *   target HISTORY EVICTIONS MAPPING FILLED-DATABASES
  *   source ADDRESS RUN-ID REPLICATION-ID OFFSET SELECTED PHASE DATABASE CURSOR      (one for each source)
  *   key KIND DATABASE SIZE HEXADECIMAL-NAME                                         (for the preceding source)
  *   end
@@ -23,7 +23,7 @@
 #include "base/file.h"
 #include "cli/import/job.h"
 
-#define HEAD "keyway-cli transfer 3\nscope %s\ndatabases "
+#define HEAD "keyway-cli transfer 4\nscope %s\ndatabases "
 
 enum { HEAD_SIZE = 512, PERIODIC_KEYS_MAX = 100000 };
 enum key_kind { QUEUED, TRACKED, TRACKED_VOLATILE };
@@ -86,7 +86,8 @@ static void load_checkpoint(struct kw_import_job *job, FILE *file) {
         if (kw_starts_with(line, (size_t)len, "target ")) {
             job->history = strtoull(line + strlen("target "), &rest, 10);
             job->evicted = strtoull(rest, &rest, 10);
-            job->mapping = strtoull(rest, NULL, 10);
+            job->mapping = strtoull(rest, &rest, 10);
+            job->filled = (unsigned)strtoul(rest, NULL, 10);
         } else if (kw_starts_with(line, (size_t)len, "writers ")) {
             load_writers(&job->old_writers, line);
         } else if (kw_starts_with(line, (size_t)len, "source ")) {
@@ -187,8 +188,9 @@ void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkp
     if (kind == KW_IMPORT_CHECKPOINT_LAST) kw_import_queue_postponed(job);
     for (const struct kw_import *import = job->sources; import < end; import++) queued += import->changed.table.count;
     if (kind == KW_IMPORT_CHECKPOINT_PERIODIC && queued > PERIODIC_KEYS_MAX) return;
+    kw_import_update_filled(job);
     kw_str_clear(out);
-    kw_str_printf(out, "target %llu %llu %llu\n", job->history, job->evicted, job->mapping);
+    kw_str_printf(out, "target %llu %llu %llu %u\n", job->history, job->evicted, job->mapping, job->filled);
     for (const struct kw_import *import = job->sources; import < end; import++) {
         kw_str_printf(out, "source %s %s %s %llu %d %d %u %s\n", import->address, import->run_id,
                       import->replid[0] != '\0' ? import->replid : "?", import->offset, import->selected,

@@ -205,6 +205,13 @@ unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest) {
     return databases;
 }
 
+void kw_import_update_filled(struct kw_import_job *job) {
+    unsigned highest, databases = 0;
+    if (!job->options->all_databases) return;
+    for (unsigned i = 0; i < job->count; i++) databases |= kw_import_read_databases(&job->sources[i], &highest);
+    if (!kw_import_failed(job)) job->filled &= databases;
+}
+
 void kw_import_refresh_databases(struct kw_import *import) {
     unsigned highest, databases = kw_import_read_databases(import, &highest);
     if (!import->job->options->all_databases || kw_import_source_link(import, highest) == NULL) return;

@@ -167,7 +167,10 @@ static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
     if (!kw_redis_is(databases, REDIS_REPLY_ARRAY))
         kw_import_fail(job, "Cannot list the databases: %s", kw_redis_error(databases, "no response"));
     for (unsigned i = 0; i < kw_redis_len(databases) && i < KW_DATABASES_MAX; i++) {
-        if (kw_redis_map_int(kw_redis_at(databases, i), "keys", 0) > 0) (void)kw_import_target_link(job, i);
+        if (kw_redis_map_int(kw_redis_at(databases, i), "keys", 0) > 0)
+            (void)kw_import_target_link(job, i);
+        else
+            job->filled &= ~(1U << i);
     }
     freeReplyObject(databases);
 }

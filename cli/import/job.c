@@ -38,10 +38,25 @@ static bool update_mapping(struct kw_import_job *job) {
     return !job->needs_mapping;
 }
 
+/* Returns the bit mask of those of the target's `databases` that are known to be empty. */
+static unsigned find_empty(struct kw_import_job *job, unsigned databases) {
+    unsigned empty = 0;
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        if ((databases >> database & 1) == 0) continue;
+        redisReply *keys = kw_import_ask_target(job, kw_import_target_link(job, database), "DBSIZE");
+        if (kw_redis_is(keys, REDIS_REPLY_ERROR))
+            kw_import_fail(job, "Cannot count the keys on %s: %s", job->options->target, keys->str);
+        if (kw_redis_int(keys, -1) == 0) empty |= 1U << database;
+        freeReplyObject(keys);
+    }
+    return empty;
+}
+
 /* A key can move between sources while changes are being missed, so all of them start again. */
 static void restart_if_needed(struct kw_import_job *job) {
     if (!job->needs_rescan || kw_import_failed(job)) return;
     job->needs_rescan = false;
+    job->filled = 0;
     job->verification.verdict = KW_IMPORT_UNVERIFIED;
     job->is_ready = job->is_prompting = false;
     job->needs_mapping = job->options->reload_mapping != NULL;
@@ -127,18 +142,11 @@ static void await_old_writers(struct kw_import_job *job) {
 
 /* The checkpoint is wrong if the target was emptied or has lost writes since it was saved. */
 static void check_target(struct kw_import_job *job) {
-    const struct kw_import_options *options = job->options;
-    unsigned highest, expected = options->all_databases ? 0 : job->claimed;
-    if (!kw_import_job_await_target(job)) return;
-    for (unsigned i = 0; i < job->count && options->all_databases; i++)
-        expected |= kw_import_read_databases(&job->sources[i], &highest) & job->claimed;
-    for (unsigned database = 0; database < KW_DATABASES_MAX && !job->needs_rescan; database++) {
-        if ((expected >> database & 1) == 0) continue;
-        redisReply *keys = kw_import_ask_target(job, kw_import_target_link(job, database), "DBSIZE");
-        if (kw_redis_int(keys, 0) == 0)
-            kw_import_start_again(job, "database %u on %s is empty", database, options->target);
-        freeReplyObject(keys);
-    }
+    if (!kw_import_job_await_target(job) || job->needs_rescan) return;
+    kw_import_update_filled(job);
+    unsigned empty = find_empty(job, job->filled);
+    if (empty != 0)
+        kw_import_start_again(job, "database %d on %s is empty", __builtin_ctz(empty), job->options->target);
 }
 
 /* A new job must not replace the library of another application. */

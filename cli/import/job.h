@@ -253,6 +253,7 @@ struct kw_import_job {
     redisContext *targets[KW_DATABASES_MAX]; /* owned; by database, opened on first use */
     redisContext *control;                   /* owned; likewise, for commands on the entire target */
     unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
+    unsigned filled;                         /* those of them that should have keys by now */
     unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
     unsigned long long mapping;              /* see kw_import_remap() */
     struct kw_import_writers writers;        /* this run's */
@@ -404,6 +405,8 @@ long long kw_import_read_only_value(redisContext *link);
 unsigned kw_import_parse_databases(const char *info);
 /* Does that for a source, and refreshes its `keys`. `*highest` may be a higher database, or is 0. */
 unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest);
+/* With `all_databases`, removes the databases that are empty on all sources from `filled`. */
+void kw_import_update_filled(struct kw_import_job *job);
 /* Refreshes the source's `keys`. With `all_databases`, also claims each database that has keys. */
 void kw_import_refresh_databases(struct kw_import *import);
 

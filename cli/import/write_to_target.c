@@ -47,6 +47,7 @@ void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, 
                                       .lacks_element = kind == KW_IMPORT_WRITE_PUSH,
                                       .is_late = kw_import_is_late(key->source)};
     key->writes++;
+    key->source->job->filled |= 1U << key->into;
     key->is_blocked = key->is_blocked || write->lacks_element;
     if (key->is_blocked)
         kw_str_append(&write->held, command, len);

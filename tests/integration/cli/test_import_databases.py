@@ -64,7 +64,7 @@ class ImportDatabases(harness.ProxyTest):
         in_database(self.source, 6, "DEL", "gone")
         self.run_import(0, "--no-follow")
         in_database(self.source, 6, "SET", "late", 1)
-        self.run_import(0, "--no-follow")
+        self.assertNotIn("all keys again", self.run_import(0, "--no-follow"))
         self.assertEqual(in_database(self.proxy, 6, "GET", "late"), b"1")
 
     def test_resume_after_the_target_was_emptied(self):
