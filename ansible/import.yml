@@ -2,6 +2,7 @@
 #   ansible-playbook import.yml -e source=10.0.0.5:6379
 # To cut over, add -e switch=yes. That makes the source read-only, so point its clients at Keyway afterward.
 # Optional variables: source_user, keyway_source_password, source_tls, source_cacert, and db and into to copy only one database.
+# If the import asks for --overwrite, and no application has written to Keyway, add -e overwrite=yes.
 # Put keyway_source_password in a file and pass -e @FILE, because other users can see your command line.
 # If the import is interrupted, run the same command again to resume. See docs/migrate/from-redis.md.
 - name: Import data from a Redis server
@@ -43,7 +44,7 @@
             cmd: >-
               keyway-cli import {{ source }} {{ '--db ' ~ db if db is defined else '' }} {{ '--into ' ~ into if into is defined else '' }}
               --proxy {{ keyway_ip }}:{{ keyway_proxy_port }} {{ '--source-username ' ~ source_user if source_user is defined else '' }}
-              {{ '--switch' if switch | default(false) | bool else '--no-follow' }}
+              {{ '--switch' if switch | default(false) | bool else '--no-follow' }} {{ '--overwrite' if overwrite | default(false) | bool else '' }}
               {{ '--source-cacert ' ~ source_cacert | quote if source_cacert is defined else '' }}
               {{ '--source-tls' if source_cacert is defined or keyway_source_tls and not keyway_tls else '' }}
               {{ '--tls-for proxy' if keyway_tls and not keyway_source_tls else '' }}

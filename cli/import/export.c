@@ -292,6 +292,7 @@ static const struct kw_cli_option options_table[] = {
     {"force", NULL, "Allow --reverse to empty the databases that are empty in Keyway", .flag = &kw_cli.force,
      .actions = COPY},
     {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},
+    {"overwrite", NULL, "Allow a resumed run to replace all copied data", .flag = &options.may_recopy, .actions = COPY},
     {"skip-verify", NULL, "Cut over without comparing both sides", .flag = &options.skips_verify, .actions = COPY},
     {"share", "PERCENT", "Use at most this percentage of each primary's time (default: 30)", .number = &options.share,
      .min = 1, .max = 100},

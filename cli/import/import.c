@@ -185,6 +185,7 @@ static const struct kw_cli_option options_table[] = {
      "Allow --switch with --db or --into, although other databases become read-only without being copied",
      .flag = &kw_cli.force, .actions = COPY},
     {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},
+    {"overwrite", NULL, "Allow a resumed run to replace all copied data", .flag = &options.may_recopy, .actions = COPY},
     {"skip-offline", NULL,
      "Do not wait for a replica that is offline, or for an unreachable proxy that an interrupted run has used",
      .flag = &options.skips_offline},

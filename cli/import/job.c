@@ -55,7 +55,17 @@ static unsigned find_empty(struct kw_import_job *job, unsigned databases) {
 /* A key can move between sources while changes are being missed, so all of them start again. */
 static void restart_if_needed(struct kw_import_job *job) {
     if (!job->needs_rescan || kw_import_failed(job)) return;
-    job->needs_rescan = false;
+    if (job->protects_target && find_empty(job, job->claimed) != job->claimed) {
+        kw_import_fail(
+            job,
+            "The %s must copy all keys again, because %s. It stopped instead, because a new copy would overwrite or "
+            "delete any newer data on %s. If no application has written there, add --overwrite.",
+            job->options->noun, job->rescan_reason, job->options->target);
+        return;
+    }
+    kw_import_clear_progress(job);
+    if (job->rescan_reason[0] != '\0') kw_report_progress("Copying all keys again, because %s.", job->rescan_reason);
+    job->needs_rescan = job->protects_target = false;
     job->filled = 0;
     job->verification.verdict = KW_IMPORT_UNVERIFIED;
     job->is_ready = job->is_prompting = false;
@@ -205,10 +215,11 @@ static bool verify(struct kw_import_job *job) {
         if (all->verdict != KW_IMPORT_EQUAL) job->verification.verdict = KW_IMPORT_UNVERIFIED;
         return true;
     }
-    /* Applications may have moved to the target since the previous run, and repairs would undo their writes. */
-    if (all->verdict == KW_IMPORT_UNVERIFIED) kw_import_verify_begin(job, is_unasked ? !job->resumed : !is_requested);
+    if (all->verdict == KW_IMPORT_UNVERIFIED)
+        kw_import_verify_begin(job, is_unasked ? !job->protects_target : !is_requested);
     if (all->verdict == KW_IMPORT_VERIFYING) {
         if (!kw_import_verify_step(job)) return false;
+        job->protects_target = all->verdict == KW_IMPORT_DIFFERENT;
         kw_import_clear_progress(job);
         if (!job->options->json) (void)kw_import_verify_report(job, false);
         if (is_unasked && all->verdict == KW_IMPORT_DIFFERENT)
@@ -247,6 +258,7 @@ void kw_import_job_run(struct kw_import_job *job) {
     const struct kw_import_options *options = job->options;
     uint64_t tick_ms = 0, retry_at_ms = 0;
     kw_cli_screen_catch_signals();
+    job->protects_target = job->resumed && !options->may_recopy && !options->overwrites;
     if (options->switches)
         job->request = (struct kw_import_request){.action = KW_IMPORT_SWITCH, .skips_verify = options->skips_verify};
     else if (!options->no_follow)

@@ -118,6 +118,7 @@ struct kw_import_options {
     const char *not_empty_hint; /* how to proceed if a database of the target has keys; must not destroy them */
     bool skips_offline;         /* do not wait for an offline replica, or for the proxy of the previous run */
     bool overwrites;            /* the target may have keys and functions, which are replaced */
+    bool may_recopy;            /* --overwrite: a resumed job may copy all keys again */
 
     /* With `all_databases`, the mapping must keep the database. Otherwise, only `database` of the source is read. */
     bool all_databases;
@@ -269,18 +270,20 @@ struct kw_import_job {
     bool is_prompting;        /* the operator may be typing, so the terminal shows no counts */
     struct kw_str checkpoint; /* the lines of the state file after its header */
     struct kw_str scratch, current_name;
-    FILE *lock;        /* owned; keeps another process from using the state file */
-    bool resumed;      /* a state file was loaded */
-    bool started;      /* copying has begun, so a state file is needed */
-    bool needs_rescan; /* changes were missed or writes may be lost, so all phases must run again */
-    bool complete;     /* the target and its replicas have every write that preceded the end of the last phase */
-    bool in_doubt;     /* a write that got no reply from its node may still run, so no key may be copied */
+    FILE *lock;           /* owned; keeps another process from using the state file */
+    bool resumed;         /* a state file was loaded */
+    bool started;         /* copying has begun, so a state file is needed */
+    bool needs_rescan;    /* changes were missed or writes may be lost, so all phases must run again */
+    bool protects_target; /* applications may have moved to the target, so a rescan or repair could undo their writes */
+    bool complete;        /* the target and its replicas have every write that preceded the end of the last phase */
+    bool in_doubt;        /* a write that got no reply from its node may still run, so no key may be copied */
     bool switched;
     bool needs_mapping;      /* the sources' key families may have changed since `reload_mapping` last succeeded */
     bool found_locks;        /* the last cutover was postponed because of a cross-slot transaction */
     uint64_t deadline_ms;    /* while clients are paused: when to stop copying. Otherwise 0. */
     uint64_t paused_ms;      /* how long the last cutover paused clients */
     unsigned long long keys; /* for the final report */
+    char rescan_reason[512]; /* follows "because"; "" for the first scan */
     char error[768];         /* fatal error, or "" */
 };
 
@@ -512,7 +515,7 @@ void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, 
 /* Waits for the replies to all writes. Call it before sending anything else on one of the job's `targets`. */
 void kw_import_flush(struct kw_import_job *job);
 
-/* Sets `needs_rescan`, and reports the reason, which follows "because". Fails a job that writes nothing instead. */
+/* Sets `needs_rescan` and `rescan_reason`. Fails a job that writes nothing instead. */
 void kw_import_start_again(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
 /* Sets `needs_rescan` if the target may have lost writes. Returns false if that, or its state, is unknown. */
 bool kw_import_check_history(struct kw_import_job *job);

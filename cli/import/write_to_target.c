@@ -235,16 +235,13 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
 }
 
 void kw_import_start_again(struct kw_import_job *job, const char *fmt, ...) {
-    char reason[sizeof(job->error)];
     va_list args;
+    if (job->needs_rescan) return;
     va_start(args, fmt);
-    (void)vsnprintf(reason, sizeof(reason), fmt, args);
+    (void)vsnprintf(job->rescan_reason, sizeof(job->rescan_reason), fmt, args);
     va_end(args);
-    kw_import_clear_progress(job);
-    if (!job->needs_rescan && job->options->inspect != NULL)
-        kw_import_fail(job, "The comparison stopped because %s. Run the same command again.", reason);
-    else if (!job->needs_rescan)
-        kw_report_progress("Copying all keys again, because %s.", reason);
+    if (job->options->inspect != NULL)
+        kw_import_fail(job, "The comparison stopped because %s. Run the same command again.", job->rescan_reason);
     job->needs_rescan = true;
 }
 

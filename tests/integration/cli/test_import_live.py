@@ -387,7 +387,7 @@ class Faults(Transfer, unittest.TestCase):
         self.source("INCR", "counter")
         self.assertIn("Warning: replica %s is offline" % self.replica.addr, self.run_cli(0, "--no-follow", "--skip-offline"))
         self.fail_over()
-        self.assertIn("Copying all keys again", self.run_cli(0, "--switch"))
+        self.assertIn("Copying all keys again", self.run_cli(0, "--switch", "--overwrite"))
         self.assert_equal()
 
     def test_success_waits_for_an_offline_replica(self):
@@ -471,7 +471,7 @@ class Faults(Transfer, unittest.TestCase):
         for phase, last in ((faults, "--no-follow"), ([lose_writes], "--switch")):
             with self.writing(self.source, generator.batch) as batches:
                 for fault in phase:
-                    follower = self.start()
+                    follower = self.start("--overwrite")
                     self.wait_copied(next(names))
                     for step in (fault, subprocess.Popen.terminate):
                         goal = len(batches) + r.randrange(5, 25)
@@ -479,9 +479,9 @@ class Faults(Transfer, unittest.TestCase):
                         step(follower)
                     self.assertIn(follower.wait(60 * harness.TIME_SCALE), (0, 1, -signal.SIGKILL), follower.output())
                 if last == "--switch":
-                    self.run_cli(0, last)
+                    self.run_cli(0, last, "--overwrite")
             if last == "--no-follow":
-                self.run_cli(0, last)
+                self.run_cli(0, last, "--overwrite")
             self.assert_equal()
         self.run_cli(0, command="import verify")
         self.assertGreater(self.replica.calls("zincrby"), 0, "no command was replayed")

@@ -110,6 +110,20 @@ class OneRun(ImportTest):
         self.assertEqual(new("MGET", "a", "b"), [b"2", b"2"])
         self.switch(follower)
 
+    def test_resuming_does_not_copy_everything_over_newer_data(self):
+        for cause in ("DEBUG CHANGE-REPL-ID", "FLUSHALL"):
+            self.setUp()
+            self.send("SET a 1")
+            self.run_cli(0, "--no-follow")
+            new = self.client()
+            self.assertNoErrors(new.pipeline([("SET", "a", 2), ("SET", "b", 2)]))
+            self.send(cause)
+            for args in (["--no-follow"], [], ["--switch"]):
+                self.assertRegex(self.run_cli(1, *args), "must copy all keys again, because .* add --overwrite")
+                self.assertEqual(new("MGET", "a", "b"), [b"2", b"2"])
+            self.run_cli(0, "--no-follow", "--overwrite")
+            self.assert_equal()
+
     def test_skip_verify_does_not_forget_known_differences(self):
         self.send("SET a 1")
         follower = self.follow("--skip-verify")
@@ -160,7 +174,7 @@ class OneRun(ImportTest):
             (self.source.restart, "has restarted"),
         ):
             cause()
-            self.assertRegex(self.run_cli(0, "--no-follow"), "Copying all keys again, because .*" + reason)
+            self.assertRegex(self.run_cli(0, "--no-follow", "--overwrite"), "Copying all keys again, because .*" + reason)
             self.assertEqual(self.source.info("stats")["sync_full"], "1")
             self.assert_equal()
 
@@ -293,7 +307,7 @@ class Replay(ImportTest):
         for commands, text in ((["shift a 1"], "have been copied"), (["wipe", "SET c 1"], "ran the command 'flushdb'"),
                                (["ACL SETUSER default -command", "wipe"], "ran an unknown command")):  # fmt: skip
             self.send(*commands)
-            self.assertIn(text, self.run_cli(0, "--no-follow"))
+            self.assertIn(text, self.run_cli(0, "--no-follow", "--overwrite"))
             self.assert_equal()
 
     def test_random_commands_of_every_kind(self):

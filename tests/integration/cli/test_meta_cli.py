@@ -464,7 +464,7 @@ class Tools(AttachedTest):
         for process in (source.kill, proxy.stop, self.cluster.flush):
             self.addCleanup(process)
         state = os.path.join(temp_dir("import"), "state")
-        args = ("import", source.addr, "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state)
+        args = ("import", source.addr, "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state, "--overwrite")
         with source.client() as c:
             c.ok("SET", "flushed away", 1)
             self.assertSuccess(self.cli(*args, "--no-follow", meta=False), "All keys have been copied")

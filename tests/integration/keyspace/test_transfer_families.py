@@ -200,6 +200,10 @@ class Export:
 class ExportWithSetFamily(Export, TransferTest):
     changes = [SET, DEL]
 
+    def start(self, command, *args):
+        """Each of these changes makes a resumed export copy all keys again."""
+        return super().start(command, *args, *["--overwrite"] * (command == "export"))
+
     def test_name_changes_its_meaning(self):
         self.c.pipeline([("SET", "bull:{mail}:1", "tagged"), ("SET", "bull:{mail}:2", "deleted")])
         self.finish(self.start("export", "--no-follow"))
