@@ -198,7 +198,7 @@ static void poll_requests(struct kw_import_job *job) {
     struct kw_import_verification *all = &job->verification;
     if (!kw_import_requests_poll(job)) return;
     job->request.skips_verify = (job->request.skips_verify || job->options->skips_verify) &&
-                                job->request.action == KW_IMPORT_SWITCH && all->findings.len == 0;
+                                job->request.action == KW_IMPORT_SWITCH && all->findings.len == 0 && !job->has_differed;
     if (job->request.skips_verify) return;
     if (job->request.action == KW_IMPORT_VERIFY || all->verdict != KW_IMPORT_VERIFYING || !all->repairs)
         all->verdict = KW_IMPORT_UNVERIFIED;
@@ -219,7 +219,7 @@ static bool verify(struct kw_import_job *job) {
         kw_import_verify_begin(job, is_unasked ? !job->protects_target : !is_requested);
     if (all->verdict == KW_IMPORT_VERIFYING) {
         if (!kw_import_verify_step(job)) return false;
-        job->protects_target = all->verdict == KW_IMPORT_DIFFERENT;
+        job->protects_target = job->has_differed = all->verdict == KW_IMPORT_DIFFERENT;
         kw_import_clear_progress(job);
         if (!job->options->json) (void)kw_import_verify_report(job, false);
         if (is_unasked && all->verdict == KW_IMPORT_DIFFERENT)

@@ -266,6 +266,7 @@ struct kw_import_job {
     struct kw_import_progress progress;
     struct kw_import_verification verification;
     struct kw_import_request request;
+    bool has_differed;        /* the last verdict was KW_IMPORT_DIFFERENT, so no cutover may skip the comparison */
     bool is_ready;            /* only the operator's request is missing for a cutover */
     bool is_prompting;        /* the operator may be typing, so the terminal shows no counts */
     struct kw_str checkpoint; /* the lines of the state file after its header */

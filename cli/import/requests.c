@@ -136,6 +136,10 @@ bool kw_import_requests_poll(struct kw_import_job *job) {
     if (requester >= 0 && is_readable(requester, 0)) {
         kw_import_clear_progress(job);
         kw_report_progress("The request was canceled. Still copying changes.");
+        if (job->verification.verdict == KW_IMPORT_VERIFYING && job->verification.repairs) {
+            job->verification.verdict = KW_IMPORT_UNVERIFIED; /* the next comparison only reports differences */
+            job->protects_target = true;
+        }
         close_fd(&requester);
         job->request = (struct kw_import_request){0};
     }

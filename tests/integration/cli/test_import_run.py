@@ -11,6 +11,7 @@ import pytest
 import command_generator
 import harness
 from command_comparison import sample_payloads, specs_of
+from delay_relay import DelayRelay
 from harness import ReplyError, wait_until
 from import_harness import Transfer
 
@@ -28,6 +29,12 @@ class ImportTest(Transfer, harness.ProxyTest):
         process = self.start(*args, **kw)
         self.wait_output(process, READY)
         return process
+
+    def relay(self):
+        """Returns a relay in front of the proxy, and the options that select it."""
+        relay = DelayRelay(self.proxy.port, 0)
+        self.addCleanup(relay.listener.close)
+        return relay, ("--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
 
     def require(self, command):
         if self.source("COMMAND", "INFO", command) == [None]:
@@ -148,6 +155,21 @@ class OneRun(ImportTest):
         follower.send_signal(signal.SIGCONT)
         self.run_cli(0, command="import verify")
         self.wait_copied("still writable")
+
+    def test_canceled_request_stops_its_repairs(self):
+        self.send("SET a 1")
+        relay, options = self.relay()
+        follower, new = self.follow(*options), self.client()
+        new.ok("SET", "a", 2)
+        relay.hold_from(b"TYPE")
+        request = self.start("--switch", *options)
+        wait_until(lambda: not relay.is_open.is_set(), 30, "the comparison")
+        request.terminate()
+        request.wait()
+        relay.is_open.set()
+        wait_until(lambda: REPAIR in follower.output() or "differs in 1 key" in follower.output(), 30, "the result")
+        self.assertNotIn(REPAIR, follower.output())
+        self.assertEqual(new("GET", "a"), b"2")
 
     def test_checks(self):
         self.source("CONFIG", "SET", "repl-backlog-size", "1mb")
