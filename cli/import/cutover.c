@@ -74,11 +74,10 @@ bool kw_import_check_slots(struct kw_import_job *job) {
 /* ---- Catching up */
 
 /* Copies every change up to the sources' current offsets. Writes must have stopped. */
-static bool catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
+static bool copy_last_changes(struct kw_import_job *job, uint64_t deadline_ms) {
     bool done = false;
-    if (!kw_import_check_slots(job)) return false;
+    if (!kw_import_check_slots(job) || !kw_import_catch_up(job)) return false;
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        if (!kw_import_read_offset(import) || !kw_import_feed_advance(import, import->end_offset)) return false;
         if (!import->is_primary)
             return kw_import_fail(job, "Cannot cut over: %s is a replica. Run the command for its primary instead.",
                                   import->address);
@@ -174,7 +173,7 @@ static bool pause_writes(struct kw_import *import) {
 /* A transaction that holds locks may have written only some of its keys. */
 static bool settle(struct kw_import_job *job, bool (*verify)(struct kw_import_job *job), uint64_t deadline_ms) {
     job->found_locks = kw_import_has_locks(job);
-    while (!job->found_locks && catch_up(job, deadline_ms)) {
+    while (!job->found_locks && copy_last_changes(job, deadline_ms)) {
         job->deadline_ms = deadline_ms;
         bool same = verify(job), may_retry = kw_import_may_continue(job);
         job->deadline_ms = 0;

@@ -123,9 +123,7 @@ static bool is_ready_for_cutover(struct kw_import_job *job) {
     kw_import_queue_postponed(job);
     for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
     uint64_t begun_ms = kw_clock_ms();
-    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        if (!kw_import_read_offset(import) || !kw_import_feed_advance(import, import->end_offset)) return false;
-    }
+    if (!kw_import_catch_up(job)) return false;
     if (kw_clock_ms() - begun_ms <= CUTOVER_LAG_MS && has_little_left(job)) return !job->needs_mapping;
     kw_import_show_status(job, "Waiting for the lag to shrink before the cutover.");
     return false;

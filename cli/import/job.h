@@ -177,7 +177,7 @@ struct kw_import {
     struct kw_import_set rejected;  /* their latest copy failed permanently, so they are missing from the target */
     struct kw_import_set postponed; /* streams whose copies lack records of XADD IDMPAUTO */
     struct kw_import_set suspects;  /* they did not match their copies, and will be compared again */
-    struct kw_import_set busy;      /* they changed during every comparison, so the cutover compares them */
+    struct kw_import_set busy;      /* they changed during every comparison, so they need a pause of writes */
     struct kw_import_set unreplicated; /* streams and vector sets, which can change without replication */
     uint64_t functions;                /* hash of the libraries that were last copied, or 0 */
     long long min_replicas;            /* the source's 'min-replicas-to-write' when the cutover began */
@@ -234,6 +234,8 @@ struct kw_import_verification {
     enum kw_import_verdict verdict;
     bool repairs; /* keys that differ are copied again instead of counted */
     uint64_t begun_ms, took_ms;
+    unsigned pauses; /* of the sources, to compare busy keys */
+    uint64_t next_pause_ms;
     unsigned long long different;
     struct kw_str findings; /* a line for each of the first differences */
 };
@@ -485,6 +487,8 @@ bool kw_import_feed_open(struct kw_import *import);
 void kw_import_follow(struct kw_import_job *job, unsigned ms);
 /* Applies the stream up to exactly `offset`. Returns false if the job has failed, or needs a rescan. */
 bool kw_import_feed_advance(struct kw_import *import, unsigned long long offset);
+/* Does that for every source, up to its current offset. */
+bool kw_import_catch_up(struct kw_import_job *job);
 /* Sends a heartbeat if one is due, so that the source keeps the connection open. */
 void kw_import_feed_acknowledge(struct kw_import *import);
 /* Sets `end_offset` and `is_primary` from a reply to INFO replication, and frees it. False after failing the job. */

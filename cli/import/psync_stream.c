@@ -336,3 +336,10 @@ bool kw_import_feed_advance(struct kw_import *import, unsigned long long offset)
     import->caught_up_ms = kw_clock_ms();
     return !kw_import_failed(job) && !job->needs_rescan;
 }
+
+bool kw_import_catch_up(struct kw_import_job *job) {
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        if (!kw_import_read_offset(import) || !kw_import_feed_advance(import, import->end_offset)) return false;
+    }
+    return true;
+}

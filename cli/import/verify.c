@@ -3,8 +3,8 @@
  * again until it matches or is known to differ. That takes two certain mismatches, because keys and fields expire on
  * each side's own clock.
  *
- * A key whose changes cannot be replayed may be queued at every comparison. The cutover compares such busy keys while
- * writes are paused.
+ * A key whose changes cannot be replayed may be queued at every comparison. The cutover and `verify` compare such busy
+ * keys while writes are paused.
  */
 #include <stdio.h>
 #include <string.h>
@@ -18,7 +18,7 @@
 #include "cluster/redis_reply.h"
 
 enum { RECHECK_MS = 200, CONFIRM_MS = 1000, DIFFERENCES_MAX = 10000, SHOWN = 20 };
-enum { CHANGES_MAX = 5, MISMATCHES_MAX = 6 };
+enum { CHANGES_MAX = 5, MISMATCHES_MAX = 6, FIRST_PAUSE_MS = 50, PAUSES_MAX = 6 };
 enum { RECHECKS = 2, RECHECKS_IF_FOLLOWED = 25 }; /* without a running job: rounds in which no suspect matches */
 
 /* ---- Suspects */
@@ -105,6 +105,31 @@ static bool recheck(struct kw_import_job *job, struct kw_import_set *set, size_t
     return true;
 }
 
+static size_t count_busy(const struct kw_import_job *job) {
+    size_t count = 0;
+    for (unsigned i = 0; i < job->count; i++) count += job->sources[i].busy.table.count;
+    return count;
+}
+
+/*
+ * Each pause is twice as long as the last. It is left to expire, because CLIENT UNPAUSE would also end the pause of a
+ * failover. The comparison stays correct if a source rejects the command.
+ */
+static void compare_busy_during_pause(struct kw_import_job *job) {
+    unsigned pause_ms = (unsigned)FIRST_PAUSE_MS << job->verification.pauses++;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++)
+        freeReplyObject(kw_import_ask_source(import, import->source, "CLIENT PAUSE %u WRITE", pause_ms));
+    job->deadline_ms = kw_clock_ms() + pause_ms;
+    job->verification.next_pause_ms = job->deadline_ms + RECHECK_MS;
+    while (count_busy(job) > 0 && kw_import_may_continue(job) && kw_import_catch_up(job)) {
+        for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+            kw_import_copy_changes(import);
+            (void)recheck(job, &import->busy, import->busy.table.count, kw_import_verify_page);
+        }
+    }
+    job->deadline_ms = 0;
+}
+
 /* ---- The verdict */
 
 static void check_read_from(struct kw_import_job *job) {
@@ -148,6 +173,7 @@ static void set_verdict(struct kw_import_job *job) {
 }
 
 bool kw_import_verify_step(struct kw_import_job *job) {
+    const struct kw_import_verification *all = &job->verification;
     bool done = true;
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         if (import->suspects.first != NULL && kw_clock_ms() >= import->suspects.first->recheck_ms)
@@ -155,6 +181,11 @@ bool kw_import_verify_step(struct kw_import_job *job) {
         done = done && import->phase == KW_IMPORT_COMPARED && import->suspects.first == NULL;
     }
     if (!done || !kw_import_may_continue(job)) return false;
+    if (job->request.action == KW_IMPORT_VERIFY && all->different == 0 && count_busy(job) > 0 &&
+        all->pauses < PAUSES_MAX) {
+        if (kw_clock_ms() >= all->next_pause_ms) compare_busy_during_pause(job);
+        return false;
+    }
     set_verdict(job);
     return !kw_import_failed(job);
 }
@@ -162,8 +193,7 @@ bool kw_import_verify_step(struct kw_import_job *job) {
 int kw_import_verify_report(const struct kw_import_job *job, bool json) {
     const struct kw_import_verification *all = &job->verification;
     bool same = all->verdict == KW_IMPORT_EQUAL && !kw_import_failed(job);
-    unsigned long long busy = 0;
-    for (unsigned i = 0; i < job->count; i++) busy += job->sources[i].busy.table.count;
+    unsigned long long busy = count_busy(job);
     for (struct kw_arg rest = {all->findings.data, all->findings.len}; rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
         kw_report_key_error("%.*s", (int)line.len, line.data);
@@ -172,6 +202,10 @@ int kw_import_verify_report(const struct kw_import_job *job, bool json) {
     if (json)
         kw_cli_json_print(
             json_pack("{sI sI sb}", "different", all->different, "busy", busy, "equal", same && busy == 0));
+    else if (same && busy > 0 && job->request.action == KW_IMPORT_VERIFY)
+        kw_report_error("Cannot compare %llu constantly changing key%s, so the copy is not verified. Allow CLIENT "
+                        "PAUSE on the source, or stop the clients that write to it.",
+                        busy, KW_CLI_PLURAL(busy));
     else if (same && busy > 0)
         (void)printf(
             "No differences found. The cutover will also compare %llu key%s that the %s is constantly copying again.\n",
@@ -182,6 +216,7 @@ int kw_import_verify_report(const struct kw_import_job *job, bool json) {
         (void)printf("The copy differs in %llu key%s.%s\n", all->different, KW_CLI_PLURAL(all->different),
                      job->started ? " Check that no client writes to the copy. A cutover replaces the keys that differ."
                                   : "");
+    if (same && busy > 0) return KW_EXIT_FAILED;
     return same ? KW_EXIT_OK : kw_import_failed(job) ? KW_EXIT_FAILED : KW_EXIT_DEGRADED;
 }
 

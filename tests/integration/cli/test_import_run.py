@@ -30,9 +30,9 @@ class ImportTest(Transfer, harness.ProxyTest):
         self.wait_output(process, READY)
         return process
 
-    def relay(self):
+    def relay(self, delay=0):
         """Returns a relay in front of the proxy, and the options that select it."""
-        relay = DelayRelay(self.proxy.port, 0)
+        relay = DelayRelay(self.proxy.port, delay)
         self.addCleanup(relay.listener.close)
         return relay, ("--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
 
@@ -99,6 +99,17 @@ class OneRun(ImportTest):
             self.assertEqual(new("MGET", "cold", "extra"), [None, b"1"])
             self.assertIn("--reverse", self.switch(follower, "--skip-verify"))  # not after known differences
         self.assertEqual(follower.output().count(REPAIR), 3, follower.output())
+
+    def test_verify_compares_keys_that_are_always_queued(self):
+        self.send("ZADD {z}from 1 a")
+        _, options = self.relay(0.005)  # the key changes during every round trip
+        with self.writing(self.source, lambda: [("ZUNIONSTORE", "{z}to", 1, "{z}from", "WEIGHTS", random.random())], 0.001, 0):
+            self.follow(*options)
+            self.assertIn("All keys and functions are equal", self.run_cli(0, *options, command="import verify"))
+            self.send("ACL SETUSER default -client|pause")
+            verify = self.start(*options, command="import verify")
+            status = verify.wait(90 * harness.TIME_SCALE)  # 0 only if the writer has stalled
+            self.assertIn({0: "are equal", 1: "Cannot compare 1 constantly changing key"}[status], verify.output())
 
     def test_keyway_is_changed_while_the_import_waits(self):
         self.send("MSET a 1 b 2")
