@@ -18,6 +18,7 @@
 #include "cluster/redis_reply.h"
 
 enum { DUMP_BYTES = 64 * 1024, DUMP_FOOTER = 10, PART_BYTES = 1024 * 1024, PART = 200, TTL_SLACK_MS = 1000 };
+enum { SCAN_PART = 500, OVERLAP_MAX = 10000 };
 enum { PENDING_IDLE = 2, PENDING_DELIVERIES = 3, ID_SIZE = 48, REPEATS_MAX = 10, READS_MAX = 3 * KW_IMPORT_PAGE };
 
 /* ---- Reading both sides */
@@ -27,9 +28,19 @@ struct pair {
     redisReply *source, *copy;
 };
 
+/* A type whose elements are scanned, because a change does not make a scan skip other elements. */
+struct collection {
+    const char *scan, *lookup, *length;
+    size_t step; /* reply elements for each element of the value */
+};
+
+static const struct collection sets = {"SSCAN", "SMISMEMBER", "SCARD %b", 1}, hashes = {"HSCAN", "HMGET", "HLEN %b", 2},
+                               sorted_sets = {"ZSCAN", "ZMSCORE", "ZCARD %b", 2};
+
 struct read {
     struct kw_import_key *key;
-    struct kw_str source, copy; /* the commands in RESP */
+    struct kw_str source, copy;       /* the commands in RESP */
+    const struct collection *scanned; /* if set, `copy` is built from the source's reply, to look up its elements */
     struct pair replies;
 };
 
@@ -117,6 +128,15 @@ static bool read_source(const struct kw_import_key *first) {
     return kw_import_feed_advance(import, after);
 }
 
+static void format_lookup(struct read *read) {
+    const redisReply *elements = kw_redis_at(read->replies.source, 1);
+    if (kw_redis_len(elements) == 0)
+        kw_rebuild_format(&read->copy, "PING");
+    else
+        kw_rebuild_format_lookup(&read->copy, read->scanned->lookup,
+                                 (struct kw_arg){read->key->copy, read->key->copy_len}, elements, read->scanned->step);
+}
+
 /* The reads of a single key are repeated if it changes between them, so that a large key need not start again. */
 static void run_reads(void) {
     struct read *end = reads.list + reads.count;
@@ -128,6 +148,7 @@ static void run_reads(void) {
     for (struct read *read = reads.list; read < end; read++) {
         if (was_changed(read->key) || (is_queued(read->key) && tracked(read->key) == NULL))
             add_doubt(read->key, KW_IMPORT_CHANGING);
+        if (read->scanned != NULL) format_lookup(read);
         (void)redisAppendFormattedCommand(read->key->to, read->copy.data, read->copy.len);
     }
     for (struct read *read = reads.list; read < end; read++) read->replies.copy = kw_import_target_reply(read->key);
@@ -173,42 +194,47 @@ static void clear_cached_count(redisReply *value) {
         memset(value->str + CACHE_AT, 0, CACHE_BYTES);
 }
 
-/* Compares a string or a list. */
-static bool ranges_equal(struct kw_import_key *key, struct pair *pair, const char *format, long long step) {
-    for (long long at = 0;; at += step) {
-        if (!ASK(pair, key, format, at, at + step - 1)) return false;
+static bool strings_equal(struct kw_import_key *key, struct pair *pair) {
+    for (long long at = 0;; at += PART_BYTES) {
+        if (!ASK(pair, key, "GETRANGE %b %lld %lld", at, at + PART_BYTES - 1)) return false;
         if (at == 0) clear_cached_count(pair->source);
         if (at == 0) clear_cached_count(pair->copy);
         if (!equal(pair->source, pair->copy)) return false;
-        if (pair->source->len + pair->source->elements < (size_t)step) return true;
+        if (pair->source->len < PART_BYTES) return true;
     }
 }
 
-/* Servers print the same score differently. */
-static bool sorted_sets_equal(struct kw_import_key *key, struct pair *pair) {
-    for (long long at = 0;; at += PART) {
-        if (!ASK(pair, key, "ZRANGE %b %lld %lld WITHSCORES", at, at + PART - 1)) return false;
-        size_t count = kw_redis_len(pair->source);
-        bool same = count == kw_redis_len(pair->copy);
-        for (size_t i = 0; same && i < count; i++) {
-            const redisReply *a = pair->source->element[i], *b = pair->copy->element[i];
-            same = equal(a, b) || (i % 2 == 1 && strtod(kw_redis_string(a), NULL) == strtod(kw_redis_string(b), NULL));
-        }
-        if (!same || count == 0) return same;
+/*
+ * Each element that is removed between two reads can shift an unread one into the `compared` range, so that range
+ * shrinks by as many. The parts overlap to make up for it. A part that leaves a gap does not count.
+ */
+static bool lists_equal(struct kw_import_key *key, struct pair *pair) {
+    for (long long compared = 0, overlap = 0, previous = 0; overlap <= OVERLAP_MAX;) {
+        long long first = compared > overlap ? compared - overlap : 0;
+        SEND(key, "LLEN %b", 0);
+        SEND(key, "LRANGE %b %lld %lld", first, compared + overlap + PART - 1);
+        bool same = receive(pair, key) && equal(pair->source, pair->copy);
+        long long length = kw_redis_int(pair->source, 0);
+        if (!receive(pair, key) || !same || !equal(pair->source, pair->copy) || was_changed(key)) return false;
+        const struct kw_import_key *own = tracked(key);
+        long long balance = (own != NULL ? (long long)own->added : 0) - length; /* each removal raises it */
+        long long removed = compared > 0 && balance > previous ? balance - previous : 0;
+        previous = balance;
+        compared = compared > removed ? compared - removed : 0;
+        if (first <= compared) compared = first + (long long)kw_redis_len(pair->source);
+        if (compared >= length) return true;
+        if (removed > overlap) overlap = 2 * removed;
     }
-}
-
-static bool look_up(struct kw_import_key *key, struct pair *pair, const char *command, const redisReply *elements,
-                    size_t step) {
-    struct read *read = add_read(key);
-    kw_rebuild_format_lookup(&read->source, command, (struct kw_arg){key->name, key->len}, elements, step);
-    kw_rebuild_format_lookup(&read->copy, command, (struct kw_arg){key->copy, key->copy_len}, elements, step);
-    return receive(pair, key);
+    add_doubt(key, KW_IMPORT_CHANGING);
+    return false;
 }
 
 /* A server without field TTLs replies with an error. */
 static bool field_ttls_equal(struct kw_import_key *key, struct pair *pair, const redisReply *elements) {
-    (void)look_up(key, pair, "HPEXPIRETIME", elements, 2);
+    struct read *read = add_read(key);
+    kw_rebuild_format_lookup(&read->source, "HPEXPIRETIME", (struct kw_arg){key->name, key->len}, elements, 2);
+    kw_rebuild_format_lookup(&read->copy, "HPEXPIRETIME", (struct kw_arg){key->copy, key->copy_len}, elements, 2);
+    (void)receive(pair, key);
     for (size_t i = 0; i < elements->elements / 2; i++) {
         if (kw_redis_int(kw_redis_at(pair->source, i), KW_IMPORT_NO_TTL) !=
             kw_redis_int(kw_redis_at(pair->copy, i), KW_IMPORT_NO_TTL))
@@ -217,23 +243,33 @@ static bool field_ttls_equal(struct kw_import_key *key, struct pair *pair, const
     return true;
 }
 
-/* Compares a hash or a set: both have the same size, and the copy has each of the source's elements. */
-static bool members_equal(struct kw_import_key *key, struct pair *pair, bool is_hash) {
-    char cursor[ID_SIZE] = "0";
-    bool same = ASK(pair, key, is_hash ? "HLEN %b" : "SCARD %b", 0) && equal(pair->source, pair->copy);
-    while (same) {
-        redisReply *page = kw_import_ask_source(key->source, key->from, "%s %b %s COUNT %d",
-                                                is_hash ? "HSCAN" : "SSCAN", key->name, key->len, cursor, PART);
-        const redisReply *elements = kw_redis_at(page, 1);
-        same = check_reply(key, page);
-        if (kw_redis_len(elements) > 0)
-            same = look_up(key, pair, is_hash ? "HMGET" : "SMISMEMBER", elements, is_hash ? 2 : 1) &&
-                   equal(pair->source, pair->copy) && (!is_hash || field_ttls_equal(key, pair, elements));
-        (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(page, 0)));
-        freeReplyObject(page);
-        if (strcmp(cursor, "0") == 0) break;
-    }
-    return same;
+/* Compares the `nth` element of a scan with the reply to its lookup. Servers print the same score differently. */
+static bool element_equal(const struct collection *type, const struct pair *page, size_t nth) {
+    const redisReply *copy = kw_redis_at(page->copy, nth);
+    if (type == &sets) return kw_redis_int(copy, 0) == 1;
+    const redisReply *value = kw_redis_at(kw_redis_at(page->source, 1), 2 * nth + 1);
+    return equal(value, copy) || (type == &sorted_sets && kw_redis_text(copy) != NULL &&
+                                  strtod(kw_redis_string(value), NULL) == strtod(copy->str, NULL));
+}
+
+/* Returns true if the copy has each of the source's elements, and both then have the same size. */
+static bool members_equal(struct kw_import_key *key, struct pair *pair, const struct collection *type) {
+    struct pair page = {0};
+    const char *cursor = "0";
+    bool same;
+    do {
+        struct read *read = add_read(key);
+        read->scanned = type;
+        kw_rebuild_format(&read->source, "%s %b %s COUNT %d", type->scan, key->name, key->len, cursor,
+                          type == &hashes ? PART : SCAN_PART);
+        same = receive(&page, key);
+        const redisReply *elements = kw_redis_at(page.source, 1);
+        for (size_t i = 0; same && i < kw_redis_len(elements) / type->step; i++) same = element_equal(type, &page, i);
+        if (same && type == &hashes && kw_redis_len(elements) > 0) same = field_ttls_equal(key, pair, elements);
+        cursor = kw_redis_string(kw_redis_at(page.source, 0));
+    } while (same && strcmp(cursor, "0") != 0);
+    pair_free(&page);
+    return same && ASK(pair, key, type->length, 0) && equal(pair->source, pair->copy);
 }
 
 /* Ignores the fields that the source's version lacks. `fields` ends with NULL. */
@@ -356,13 +392,13 @@ static const char *value_difference(struct kw_import_key *key, struct pair *pair
     bool same;
     if (strcmp(type, "stream") == 0) return stream_difference(key, pair);
     if (strcmp(type, "string") == 0)
-        same = ranges_equal(key, pair, "GETRANGE %b %lld %lld", PART_BYTES);
+        same = strings_equal(key, pair);
     else if (strcmp(type, "list") == 0)
-        same = ranges_equal(key, pair, "LRANGE %b %lld %lld", PART);
+        same = lists_equal(key, pair);
     else if (strcmp(type, "zset") == 0)
-        same = sorted_sets_equal(key, pair);
+        same = members_equal(key, pair, &sorted_sets);
     else if (strcmp(type, "hash") == 0 || strcmp(type, "set") == 0)
-        same = members_equal(key, pair, type[0] == 'h');
+        same = members_equal(key, pair, type[0] == 'h' ? &hashes : &sets);
     else if (strcmp(type, "vectorset") == 0)
         same = vector_sets_equal(key, pair);
     else

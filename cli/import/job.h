@@ -62,7 +62,8 @@ struct kw_import_key {
     bool was_changed; /* set by every replayed command */
     bool is_blocked;  /* one of its writes is held, so later ones must be too */
     enum kw_import_copy_state state;
-    size_t size; /* bytes: its memory usage when it was copied, plus the commands since */
+    size_t size;  /* bytes: its memory usage when it was copied, plus the commands since */
+    size_t added; /* at least as many as the elements that those commands have added to a list */
 
     /* For a key that is being compared. */
     const char *mismatch; /* static; the result of the last comparison, or NULL if both sides were equal */

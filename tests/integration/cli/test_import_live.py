@@ -81,10 +81,8 @@ class Leaderboard(Transfer):
               % (members, took, batches * (rate // 100 + 7) / took, paused, max(times) * 1000, traffic / 1e6, data / 1e6, self.source("MEMORY", "USAGE", "leaderboard") / 1e6, changes / 1e6))  # fmt: skip
         self.assertIn("Copying the large key leaderboard", first)
         self.assertLess(traffic, 1.5 * data * (2 if verifies else 1) + changes)  # verification reads the data again
-        if verifies:
-            self.assertGreater(self.source.calls("zrange"), members // 1000, "the key was not compared in pages")
-        else:
-            self.assertEqual(self.source.calls("zrange"), 0, "the key was read with one command")
+        self.assertEqual(self.source.calls("zrange"), 0, "the key was read with one command")
+        self.assertEqual(self.source.calls("zcard"), 2 if verifies else 1, "the key was copied or compared again")
         return paused
 
 
@@ -336,7 +334,7 @@ class FullSize(Leaderboard, harness.ProxyTest):
 
     def test_leaderboard(self):
         self.prepare()
-        self.assertLess(self.leaderboard(MEMBERS, "player:", 5000), 1000)
+        self.assertLess(self.leaderboard(MEMBERS, "player:", 5000, verifies=True), 1000)
         for key in ("leaderboard", "events", "waiting", "active"):
             with self.source.client(timeout=300) as old, self.cluster.owner(harness.slot_of(key)).client(timeout=300) as new:
                 for c in (old, new):

@@ -111,6 +111,25 @@ class OneRun(ImportTest):
             status = verify.wait(90 * harness.TIME_SCALE)  # 0 only if the writer has stalled
             self.assertIn({0: "are equal", 1: "Cannot compare 1 constantly changing key"}[status], verify.output())
 
+    def test_verify_finds_an_element_that_shifts_between_pages(self):
+        for fill, damage, read, shifts in (
+            ("'RPUSH', 'key', member", ("LSET", "key", 250, "x"), b"LRANGE", ["LMOVE key key LEFT RIGHT"] * 30 + ["LPOP key 30"]),
+            ("'ZADD', 'key', i, member", ("ZINCRBY", "key", 0.5, "m250"), b"\r\nZ", ["ZREMRANGEBYRANK key 0 149"]),
+        ):
+            with self.subTest(fill):
+                self.setUp()
+                self.fill(fill, 2000, "m")
+                relay, options = self.relay()
+                follower = self.follow(*options)
+                self.client().ok(*damage)
+                relay.hold_from(read)
+                verify = self.start(*options, command="import verify")
+                wait_until(lambda relay=relay: not relay.is_open.is_set(), 30, "the first page")
+                self.send(*shifts)
+                relay.is_open.set()
+                self.assertIn("key: its value differs", self.finish(verify, 3))
+                follower.kill()
+
     def test_keyway_is_changed_while_the_import_waits(self):
         self.send("MSET a 1 b 2")
         follower = self.follow()
