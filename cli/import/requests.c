@@ -3,8 +3,11 @@
  *
  * The job listens on an abstract Unix socket that is named after its addresses and scope. A second command sends a
  * struct kw_import_request, and receives output, a NUL and an exit code. Disconnecting withdraws the request. Each side
- * trusts only its own user.
+ * trusts only its own user. Any user can bind any abstract name, so the name ends with random digits, and the second
+ * command finds it in /proc/net/unix.
  */
+#include <errno.h>
+#include <fcntl.h>
 #include <poll.h>
 #include <signal.h>
 #include <string.h>
@@ -13,13 +16,14 @@
 #include <termios.h>
 #include <unistd.h>
 
-#include "base/hash.h"
+#include "base/digest.h"
+#include "base/random.h"
 #include "cli/command/command.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 
-enum { REQUEST_MS = 1000, POLL_MS = 200, WAITING_MAX = 8 };
+enum { REQUEST_MS = 1000, POLL_MS = 200, WAITING_MAX = 8, NAME_LEN = KW_SHA1_HEX + 16 };
 
 static int listener = -1, requester = -1;
 
@@ -73,19 +77,23 @@ void kw_import_prompt(struct kw_import_job *job) {
 
 /* ---- Other processes */
 
-/* Calls bind() or connect(). Returns the socket, or -1. */
-static int open_socket(const struct kw_import_options *options, bool listens) {
+/* Writes the part of the socket's name that identifies the job. */
+static void format_name(const struct kw_import_options *options, char name[KW_SHA1_HEX + 1]) {
+    struct kw_str text = {0};
+    kw_str_printf(&text, "keyway %s %s:%u %s", kw_cli.args[0], kw_cli.host, kw_cli.port, options->scope);
+    kw_sha1_hex(text.data, text.len, name);
+    kw_str_deinit(&text);
+}
+
+/* Calls bind() or connect() for the first NAME_LEN bytes of `name`. Returns a non-blocking socket, or -1. */
+static int open_socket(const char *name, bool listens) {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
-    struct kw_str name = {0};
-    uint32_t hash = KW_FNV1A_INIT;
-    kw_str_printf(&name, "%s %s:%u %s", kw_cli.args[0], kw_cli.host, kw_cli.port, options->scope);
-    for (size_t i = 0; i < name.len; i++) hash = kw_fnv1a_step(hash, (unsigned char)name.data[i]);
-    (void)snprintf(address.sun_path + 1, sizeof(address.sun_path) - 1, "keyway %08x %.88s", hash, name.data);
-    kw_str_deinit(&name);
-    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | (listens ? SOCK_NONBLOCK : 0), 0);
+    socklen_t len = offsetof(struct sockaddr_un, sun_path) + 1 + NAME_LEN;
+    memcpy(address.sun_path + 1, name, strnlen(name, NAME_LEN));
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0) return -1;
-    if (listens ? bind(fd, (struct sockaddr *)&address, sizeof(address)) != 0 || listen(fd, WAITING_MAX) != 0
-                : connect(fd, (struct sockaddr *)&address, sizeof(address)) != 0)
+    if (listens ? bind(fd, (struct sockaddr *)&address, len) != 0 || listen(fd, WAITING_MAX) != 0
+                : connect(fd, (struct sockaddr *)&address, len) != 0)
         close_fd(&fd);
     return fd;
 }
@@ -95,12 +103,28 @@ static bool is_trusted(int fd) {
     return getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof(peer)}) == 0 && peer.uid == geteuid();
 }
 
+/* Returns a blocking connection to this user's running job, or -1. */
+static int connect_to_job(const struct kw_import_options *options) {
+    char prefix[KW_SHA1_HEX + 1], line[256];
+    int fd = -1;
+    FILE *sockets = fopen("/proc/net/unix", "re");
+    if (sockets == NULL) return -1;
+    format_name(options, prefix);
+    while (fd < 0 && fgets(line, sizeof(line), sockets) != NULL) {
+        const char *name = strstr(line, prefix);
+        if (name != NULL) fd = open_socket(name, false);
+        if (fd >= 0 && (!is_trusted(fd) || fcntl(fd, F_SETFL, 0) != 0)) close_fd(&fd);
+    }
+    (void)fclose(sockets);
+    return fd;
+}
+
 bool kw_import_delegate(const struct kw_import_options *options, int *exit_code) {
     bool verifies = options->inspect != NULL;
     struct kw_import_request request = {verifies ? KW_IMPORT_VERIFY : KW_IMPORT_SWITCH, options->json, kw_cli.force,
                                         options->skips_offline, options->skips_verify};
-    int fd = verifies || options->switches ? open_socket(options, false) : -1;
-    if (fd < 0 || !is_trusted(fd) || send(fd, &request, sizeof(request), MSG_NOSIGNAL) != sizeof(request)) {
+    int fd = verifies || options->switches ? connect_to_job(options) : -1;
+    if (fd < 0 || send(fd, &request, sizeof(request), MSG_NOSIGNAL) != sizeof(request)) {
         close_fd(&fd);
         return false;
     }
@@ -123,7 +147,13 @@ bool kw_import_delegate(const struct kw_import_options *options, int *exit_code)
 void kw_import_requests_open(const struct kw_import_job *job) {
     KW_ASSERT(listener < 0);
     (void)signal(SIGPIPE, SIG_IGN);
-    listener = open_socket(job->options, true);
+    char name[NAME_LEN + 1];
+    format_name(job->options, name);
+    kw_random_hex(name + KW_SHA1_HEX, sizeof(name) - KW_SHA1_HEX);
+    listener = open_socket(name, true);
+    if (listener < 0)
+        kw_report_error("Warning: Cannot listen for requests (%s). Stop this command before you run it with --switch.",
+                        strerror(errno));
 }
 
 void kw_import_requests_close(void) {

@@ -4,6 +4,7 @@ import json
 import os
 import random
 import signal
+import socket
 import subprocess
 
 import pytest
@@ -200,6 +201,24 @@ class OneRun(ImportTest):
         wait_until(lambda: REPAIR in follower.output() or "differs in 1 key" in follower.output(), 30, "the result")
         self.assertNotIn(REPAIR, follower.output())
         self.assertEqual(new("GET", "a"), b"2")
+
+    def test_socket_name_cannot_be_taken(self):
+        first = self.follow()
+        first.send_signal(signal.SIGSTOP)
+        os.waitpid(first.pid, os.WUNTRACED)
+        files = {os.readlink(entry.path) for entry in os.scandir("/proc/%d/fd" % first.pid)}
+        with open("/proc/net/unix", errors="replace") as table:
+            rows = [line.rstrip("\n").split(None, 7) for line in table]
+        (name,) = [row[7].replace("@", "\0") for row in rows if len(row) == 8 and "socket:[%s]" % row[6] in files]
+        first.kill()
+        first.wait()
+        with socket.socket(socket.AF_UNIX) as intruder, socket.socket(socket.AF_UNIX) as waiting:
+            intruder.bind(name)
+            intruder.listen(0)
+            waiting.connect(name)  # fills the backlog, so the next connect() would block
+            follower = self.follow()
+            self.finish(self.start("--switch"), 0, 15)
+            self.finish(follower, 0)
 
     def test_checks(self):
         self.source("CONFIG", "SET", "repl-backlog-size", "1mb")
