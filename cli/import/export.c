@@ -258,6 +258,7 @@ static int run_export(struct kw_cli_context *cli) {
 
 int kw_cli_export_reverse(struct kw_cli_context *cli, const struct kw_cli_login *login, unsigned share) {
     reverse = true;
+    cli->force = false; /* the import's --force does not allow deleting keys */
     options.target = cli->args[0];
     options.target_login = *login;
     options.share = share;

@@ -131,6 +131,19 @@ class OneRun(ImportTest):
                 self.assertIn("key: its value differs", self.finish(verify, 3))
                 follower.kill()
 
+    def test_going_back_does_not_inherit_force(self):
+        keyboard, terminal = os.openpty()
+        for fd in (keyboard, terminal):
+            self.addCleanup(os.close, fd)
+        self.send("SET a 1")
+        run = self.follow("--force", terminal=terminal)
+        os.write(keyboard, b"switch\n")
+        self.wait_output(run, "type 'reverse'")
+        self.cluster.flush()
+        os.write(keyboard, b"reverse\n")
+        self.assertIn("is empty in Keyway", self.finish(run, 1, 15))
+        self.assertEqual(self.source("GET", "a"), b"1")
+
     def test_keyway_is_changed_while_the_import_waits(self):
         self.send("MSET a 1 b 2")
         follower = self.follow()
