@@ -23,6 +23,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
+#include "cluster/restore.h"
 
 /* ---- Backup and restore */
 
@@ -114,6 +115,19 @@ static int result_print(struct kw_cli_context *cli, size_t len) {
     return KW_EXIT_OK;
 }
 
+/* An image has the time of the previous backup, so the first one has none. The backup age then counts from the file. */
+static void record_backup_time(struct kw_cli_meta_link *link, const char *path) {
+    struct stat info;
+    char text[24];
+    const redisReply *last = kw_cli_meta_call(link, KW_CLI_META_LEADER, "GET", "families", KW_BACKUP_TIME_KEY, NULL);
+    if (kw_redis_string(last)[0] != '\0' || stat(path, &info) != 0) return;
+    (void)snprintf(text, sizeof(text), "%lld", (long long)info.st_mtime);
+    if (last == NULL ||
+        kw_cli_meta_call(link, KW_CLI_META_WRITE, "PUT", "families", KW_BACKUP_TIME_KEY, text, NULL) == NULL)
+        kw_report_error("Warning: Cannot record the time of the backup, so monitoring will not see it: %s",
+                        link->error);
+}
+
 static int restore(struct kw_cli_context *cli) {
     size_t len;
     char *bytes = file_read(cli->args[0], &len);
@@ -127,7 +141,9 @@ static int restore(struct kw_cli_context *cli) {
     const redisReply *reply = kw_cli_meta_call_argv(cli->meta, KW_CLI_META_ONCE, argv, lens, KW_ARRAY_LEN(argv));
     kw_free(bytes);
     if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
-    return result_print(cli, len);
+    int code = result_print(cli, len);
+    record_backup_time(cli->meta, cli->args[0]);
+    return code;
 }
 
 /* ---- Members */

@@ -718,6 +718,7 @@ class Backup(CliTest):
             )
             with other.raw() as c:
                 self.assertEqual(c("KEYWAY", "GET", "config", "key-49"), b"value " * 100)
+                self.assertEqual(c("KEYWAY", "GET", "families", "backup-time"), b"%d" % os.path.getmtime(path))
 
     def test_rejects_corrupt_backup(self):
         self.fill()
