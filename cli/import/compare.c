@@ -107,18 +107,14 @@ static bool read_source(const struct kw_import_key *first) {
     if (follows) (void)redisAppendCommand(first->from, "INFO replication");
     for (struct read *read = reads.list; read < end; read++)
         (void)redisAppendFormattedCommand(first->from, read->source.data, read->source.len);
-    if (follows) {
-        (void)redisAppendCommand(first->from, "INFO replication");
-        (void)kw_import_take_offset(import, kw_import_source_reply(first));
-    }
-    unsigned long long before = import->end_offset;
+    if (follows) (void)redisAppendCommand(first->from, "INFO replication");
+    unsigned long long before = follows ? kw_import_receive_offset(first) : 0;
     for (struct read *read = reads.list; read < end; read++) {
         pair_free(&read->replies);
         read->replies.source = kw_import_source_reply(first);
     }
     if (!follows) return true;
-    (void)kw_import_take_offset(import, kw_import_source_reply(first));
-    unsigned long long after = import->end_offset;
+    unsigned long long after = kw_import_receive_offset(first);
     kw_import_charge(import, begun_us);
     if (!kw_import_feed_advance(import, before)) return false;
     for (struct read *read = reads.list; read < end; read++) {
@@ -313,19 +309,19 @@ static bool vector_sets_equal(struct kw_import_key *key, struct pair *pair) {
     key->is_vector_set = true;
     kw_str_append_text(&start, "-");
     for (bool more = true; same && more;) {
-        redisReply *names = kw_import_ask_source(key->source, key->from, "VRANGE %b %b + %d", key->name, key->len,
-                                                 start.data, start.len, PART);
+        const redisReply *names = kw_import_ask_source(key->source, key->from, "VRANGE %b %b + %d", key->name, key->len,
+                                                       start.data, start.len, PART);
         more = kw_redis_len(names) == PART;
         if (more) {
             kw_str_clear(&start);
             kw_str_append_text(&start, "(");
             kw_str_append(&start, names->element[PART - 1]->str, names->element[PART - 1]->len);
         } else if (kw_redis_is_error(names, "ERR unknown command")) {
-            freeReplyObject(names);
             names = kw_import_ask_source(key->source, key->from, "VRANDMEMBER %b %lld", key->name, key->len, size);
         }
-        same = check_reply(key, names) && vectors_equal(key, pair, names);
-        freeReplyObject(names);
+        redisReply *kept = kw_import_keep(key->source->job, names);
+        same = check_reply(key, kept) && vectors_equal(key, pair, kept);
+        freeReplyObject(kept);
     }
     kw_import_set_add(&key->source->unreplicated, key)->insertions = same ? key->insertions : 0;
     kw_str_deinit(&start);

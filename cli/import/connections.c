@@ -63,12 +63,11 @@ long long kw_import_read_only_value(redisContext *link) {
 /* The keys may be live data, so no message suggests deleting them. */
 static bool check_empty(struct kw_import_job *job, unsigned database) {
     const struct kw_import_options *options = job->options;
-    redisReply *reply = kw_import_ask_target(job, job->targets[database], "DBSIZE");
+    const redisReply *reply = kw_import_ask_target(job, job->targets[database], "DBSIZE");
     long long keys = kw_redis_int(reply, -1);
     if (keys < 0)
         kw_import_fail(job, "Cannot check that database %u on %s is empty: %s", database, options->target,
                        kw_redis_error(reply, "no response"));
-    freeReplyObject(reply);
     if (keys <= 0) return keys == 0;
     if (kw_import_read_only_value(job->sources[0].source) != 0)
         return kw_import_fail(job,
@@ -150,22 +149,33 @@ redisReply *kw_import_target_reply(const struct kw_import_key *key) {
     return kw_import_reply(key->source->job, key->to, key->source->job->options->target);
 }
 
-redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const char *address, const char *format, ...) {
+const redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const char *address, const char *format,
+                                ...) {
     for (uint64_t deadline_ms = kw_clock_ms() + TIMEOUT_MS; link != NULL; kw_process_pause_ms(RETRY_MS)) {
         va_list args;
         va_start(args, format);
         (void)redisvAppendCommand(link, format, args);
         va_end(args);
-        redisReply *reply = kw_import_reply(job, link, address);
-        const char *error = kw_redis_error(reply, "");
+        freeReplyObject(job->reply);
+        job->reply = kw_import_reply(job, link, address);
+        const char *error = kw_redis_error(job->reply, "");
         bool is_rejected = kw_module_is_rejection(error) || strstr(error, KW_NO_PRIMARY) != NULL;
-        if (!is_rejected || kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted()) return reply;
+        if (!is_rejected || kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted()) return job->reply;
         kw_import_show_status(job, "Waiting for %s, because %s.", address,
                               strstr(error, "no lease") != NULL ? "a primary has no lease"
                                                                 : "keys are locked or unavailable");
-        freeReplyObject(reply);
     }
     return NULL;
+}
+
+const char *kw_import_source_info(struct kw_import *import, const char *section) {
+    return kw_redis_string(kw_import_ask_source(import, import->source, "INFO %s", section));
+}
+
+redisReply *kw_import_keep(struct kw_import_job *job, const redisReply *reply) {
+    KW_ASSERT(reply == NULL || reply == job->reply);
+    if (reply != NULL) job->reply = NULL;
+    return (redisReply *)reply;
 }
 
 /* ---- Databases */
@@ -183,7 +193,7 @@ unsigned kw_import_parse_databases(const char *info) {
 /* The reply has a line such as "db3:keys=12,expires=0" for each database that has keys. */
 unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest) {
     const struct kw_import_options *options = import->job->options;
-    redisReply *reply = kw_import_ask_source(import, import->source, "INFO keyspace");
+    const redisReply *reply = kw_import_ask_source(import, import->source, "INFO keyspace");
     const char *line = kw_redis_string(reply);
     unsigned databases = kw_import_parse_databases(line);
     if (line[0] == '\0')
@@ -201,7 +211,6 @@ unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest) {
         if (options->all_databases || database == options->database) import->keys += keys;
         if (database > *highest) *highest = database;
     }
-    freeReplyObject(reply);
     return databases;
 }
 

@@ -157,8 +157,7 @@ static bool read_round(struct kw_import *import, struct kw_rebuild *jobs, unsign
                                  job->key->len);
     }
     (void)redisAppendCommand(first->from, "INFO replication");
-    (void)kw_import_take_offset(import, kw_import_source_reply(first));
-    offsets[0] = import->end_offset;
+    offsets[0] = kw_import_receive_offset(first);
     for (struct kw_rebuild *job = jobs; job < jobs + count; job++) {
         if (job->done) continue;
         if (job->reads_twice) {
@@ -168,8 +167,7 @@ static bool read_round(struct kw_import *import, struct kw_rebuild *jobs, unsign
         job->reply = kw_import_source_reply(first);
         job->ttl = kw_import_source_reply(first);
     }
-    (void)kw_import_take_offset(import, kw_import_source_reply(first));
-    offsets[1] = import->end_offset;
+    offsets[1] = kw_import_receive_offset(first);
     kw_import_charge(import, begun_us);
     return !kw_import_failed(import->job);
 }

@@ -253,11 +253,9 @@ static void on_type(struct kw_rebuild *job, const redisReply *reply) {
     }
     bool is_stream = strcmp(name, "stream") == 0; /* before Redis 7, only DUMP has all of its state */
     job->in_parts = job->in_parts && (job->type != NULL || (is_stream && key->source->expires_at));
-    if (job->in_parts && job->type != NULL) {
-        redisReply *length = kw_import_ask_source(key->source, key->from, job->type->length, key->name, key->len);
-        job->length = (size_t)kw_redis_int(length, 0);
-        freeReplyObject(length);
-    }
+    if (job->in_parts && job->type != NULL)
+        job->length = (size_t)kw_redis_int(
+            kw_import_ask_source(key->source, key->from, job->type->length, key->name, key->len), 0);
     if (job->type != NULL) {
         read_value(job, "0");
     } else if (strcmp(name, "none") == 0) {

@@ -89,25 +89,22 @@ void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count) {
 
 /* ---- Servers */
 
-static void parse_info(struct kw_node_info *node, redisReply *reply) {
-    (void)kw_node_info_parse(node, kw_redis_string(reply), strlen(kw_redis_string(reply)));
-    freeReplyObject(reply);
+static void parse_info(struct kw_node_info *node, const char *info) {
+    (void)kw_node_info_parse(node, info, strlen(info));
 }
 
 static void check_target(struct kw_import_job *job) {
     struct kw_node_info source, target;
     struct kw_str library = {0};
-    parse_info(&target, kw_import_ask_target(job, job->control, "INFO server"));
+    parse_info(&target, kw_redis_string(kw_import_ask_control(job, "INFO server")));
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        parse_info(&source, kw_import_ask_source(import, import->source, "INFO server"));
+        parse_info(&source, kw_import_source_info(import, "server"));
         import->formats_differ = !kw_node_info_reads_dumps(&target, &source);
     }
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
-        redisReply *keys = kw_import_ask_target(job, job->targets[database], "DBSIZE");
-        if (kw_redis_int(keys, 0) > 0)
+        if (kw_redis_int(kw_import_ask_target(job, job->targets[database], "DBSIZE"), 0) > 0)
             list_add(&found.problems, "Database %u: it is not empty in Keyway, so an import can only be resumed",
                      database);
-        freeReplyObject(keys);
     }
     if (kw_import_find_different_library(job, false, &library))
         list_add(&found.problems, "Function library '%s': Keyway has one with that name and other code", library.data);
@@ -128,8 +125,7 @@ static unsigned long long shard_bytes(const char *info, const char *address, siz
 
 static void print_shards(struct kw_import_job *job) {
     char needed[KW_CLI_AMOUNT_SIZE], used[KW_CLI_AMOUNT_SIZE], limit[KW_CLI_AMOUNT_SIZE];
-    redisReply *reply = kw_import_ask_target(job, job->control, "INFO shards");
-    const char *info = kw_redis_string(reply);
+    const char *info = kw_redis_string(kw_import_ask_control(job, "INFO shards"));
     (void)puts("\nMemory on each shard:");
     for (const char *at = strstr(info, "# Shard "); at != NULL; at = strstr(at, "# Shard ")) {
         at += strlen("# Shard ");
@@ -143,14 +139,10 @@ static void print_shards(struct kw_import_job *job) {
         if (max_bytes > 0 && used_bytes + bytes > max_bytes)
             list_add(&found.problems, "Shard %.*s: its keys do not fit in its 'maxmemory'", len, at);
     }
-    freeReplyObject(reply);
 }
 
-/* Frees the reply to CONFIG GET. Returns `out`. */
-static const char *setting_of(redisReply *reply, char out[VALUE_SIZE]) {
+static void copy_setting(const redisReply *reply, char out[VALUE_SIZE]) {
     (void)snprintf(out, VALUE_SIZE, "%s", kw_redis_len(reply) == 2 ? kw_redis_string(reply->element[1]) : "unknown");
-    freeReplyObject(reply);
-    return out;
 }
 
 static void print_source(struct kw_import *import) {
@@ -159,30 +151,26 @@ static void print_source(struct kw_import *import) {
     struct kw_import_job *job = import->job;
     struct list libraries = {0}, users = {0}, settings = {0};
     char old[VALUE_SIZE], new[VALUE_SIZE];
-    redisReply *reply = kw_import_ask_source(import, import->source, "FUNCTION LIST");
+    const redisReply *reply = kw_import_ask_source(import, import->source, "FUNCTION LIST");
     KW_REDIS_FOREACH (library, reply) {
         const char *name = kw_redis_map_string(library, "library_name");
         if (!kw_library_is_internal(name)) list_add(&libraries, "%s", name);
     }
-    freeReplyObject(reply);
     reply = kw_import_ask_source(import, import->source, "ACL USERS");
     if (kw_redis_len(reply) == 0) list_add(&users, "Unknown: %s", kw_redis_error(reply, "no response"));
     KW_REDIS_FOREACH (user, reply) list_add(&users, "%s", kw_redis_string(user));
-    freeReplyObject(reply);
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
-        (void)setting_of(kw_import_ask_source(import, import->source, "CONFIG GET %s", names[i]), old);
-        (void)setting_of(kw_import_ask_target(job, job->control, "CONFIG GET %s", names[i]), new);
+        copy_setting(kw_import_ask_source(import, import->source, "CONFIG GET %s", names[i]), old);
+        copy_setting(kw_import_ask_control(job, "CONFIG GET %s", names[i]), new);
         list_add(&settings, "%s: '%s' on the source, '%s' in Keyway", names[i], old, new);
     }
     list_print(&libraries, "Function libraries");
     list_print(&users, "Users, which are not copied");
     list_print(&settings, "Settings, which are not copied");
-    reply = kw_import_ask_source(import, import->source, "INFO replication");
+    long long backlog = kw_redis_info_number(kw_import_source_info(import, "replication"), "repl_backlog_size");
     (void)printf("\nThe replication backlog holds %s. If more is written while the import is stopped, it copies all "
                  "keys again.\n",
-                 kw_cli_amount_bytes(
-                     old, (unsigned long long)kw_redis_info_number(kw_redis_string(reply), "repl_backlog_size")));
-    freeReplyObject(reply);
+                 kw_cli_amount_bytes(old, (unsigned long long)backlog));
     if (import->formats_differ)
         (void)puts("The shards cannot read the source's DUMP format. Hash field TTLs and newer stream features are "
                    "copied only if they support them.");
@@ -199,20 +187,14 @@ static void print_queues(const struct kw_import_queue *queues, unsigned count) {
 
 static void check_memory(struct kw_import_job *job) {
     char needed[KW_CLI_AMOUNT_SIZE], left[KW_CLI_AMOUNT_SIZE];
-    long long bytes = 0, room = 0;
-    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        redisReply *info = kw_import_ask_source(import, import->source, "INFO memory");
-        bytes += kw_redis_info_number(kw_redis_string(info), "used_memory_dataset");
-        freeReplyObject(info);
-    }
-    redisReply *info = kw_import_ask_target(job, kw_import_control_link(job), "INFO shards");
+    long long bytes = kw_import_source_bytes(job), room = 0;
+    const redisReply *info = kw_import_ask_control(job, "INFO shards");
     bool is_limited = kw_redis_text(info) != NULL;
     for (const char *at = kw_redis_string(info); (at = strstr(at, "# Shard ")) != NULL; at++) {
         long long limit = kw_redis_info_number(at, "maxmemory"), used = kw_redis_info_number(at, "used_memory");
         is_limited = is_limited && limit > 0;
         if (limit > used) room += limit - used;
     }
-    freeReplyObject(info);
     if (is_limited && bytes > room)
         kw_report_progress("Warning: the source has about %s of data, but the shards have only %s free. The import "
                            "stops if one fills up. Raise their 'maxmemory'; --dry-run shows what each needs.",
@@ -224,7 +206,7 @@ void kw_import_check(struct kw_import_job *job) {
     char size[KW_CLI_AMOUNT_SIZE];
     if (job->options->all_databases) check_memory(job);
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        redisReply *reply = kw_import_ask_source(import, import->source, "CONFIG GET repl-backlog-size");
+        const redisReply *reply = kw_import_ask_source(import, import->source, "CONFIG GET repl-backlog-size");
         unsigned long long bytes = strtoull(kw_redis_string(kw_redis_at(reply, 1)), NULL, 10);
         if (kw_redis_is(reply, REDIS_REPLY_ERROR))
             kw_report_progress("Warning: %s rejects CONFIG, so the import cannot make it read-only. Allow that "
@@ -234,7 +216,6 @@ void kw_import_check(struct kw_import_job *job) {
             kw_report_progress("An interrupted import can resume only until %s has received %s of writes. To allow "
                                "more, run `CONFIG SET repl-backlog-size %dmb` there.",
                                import->address, kw_cli_amount_bytes(size, bytes), KW_IMPORT_BACKLOG_MB);
-        freeReplyObject(reply);
     }
 }
 

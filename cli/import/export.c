@@ -163,7 +163,7 @@ static bool load_families(void) {
 
 /* Claims the databases that have keys, so that one that is missing or not empty on the target is found at once. */
 static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
-    redisReply *databases = kw_import_ask(job, proxy, "the proxy", "KEYWAY DATABASES");
+    redisReply *databases = kw_import_keep(job, kw_import_ask(job, proxy, "the proxy", "KEYWAY DATABASES"));
     if (!kw_redis_is(databases, REDIS_REPLY_ARRAY))
         kw_import_fail(job, "Cannot list the databases: %s", kw_redis_error(databases, "no response"));
     for (unsigned i = 0; i < kw_redis_len(databases) && i < KW_DATABASES_MAX; i++) {
@@ -177,9 +177,8 @@ static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
 
 /* A database that has keys only on the old server may never have been imported. */
 static void claim_old_databases(struct kw_import_job *job) {
-    redisReply *info = kw_import_ask_target(job, kw_import_control_link(job), "INFO keyspace");
+    const redisReply *info = kw_import_ask_control(job, "INFO keyspace");
     unsigned others = kw_import_parse_databases(kw_redis_string(info)) & ~job->claimed;
-    freeReplyObject(info);
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
         if ((others >> database & 1) == 0) continue;
         if (!kw_cli.force)

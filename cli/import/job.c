@@ -43,11 +43,10 @@ static unsigned find_empty(struct kw_import_job *job, unsigned databases) {
     unsigned empty = 0;
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
         if ((databases >> database & 1) == 0) continue;
-        redisReply *keys = kw_import_ask_target(job, kw_import_target_link(job, database), "DBSIZE");
+        const redisReply *keys = kw_import_ask_target(job, kw_import_target_link(job, database), "DBSIZE");
         if (kw_redis_is(keys, REDIS_REPLY_ERROR))
             kw_import_fail(job, "Cannot count the keys on %s: %s", job->options->target, keys->str);
         if (kw_redis_int(keys, -1) == 0) empty |= 1U << database;
-        freeReplyObject(keys);
     }
     return empty;
 }
@@ -356,6 +355,7 @@ void kw_import_job_close(struct kw_import_job *job) {
     kw_import_set_clear(&job->tracked);
     kw_free(job->sources);
     kw_free(job->owners);
+    freeReplyObject(job->reply);
     kw_import_requests_close();
     kw_str_deinit(&job->verification.findings);
     kw_str_deinit(&job->checkpoint);

@@ -274,6 +274,7 @@ struct kw_import_job {
     bool is_prompting;        /* the operator may be typing, so the terminal shows no counts */
     struct kw_str checkpoint; /* the lines of the state file after its header */
     struct kw_str scratch, current_name;
+    redisReply *reply;    /* owned; see kw_import_ask() */
     FILE *lock;           /* owned; keeps another process from using the state file */
     bool resumed;         /* a state file was loaded */
     bool started;         /* copying has begun, so a state file is needed */
@@ -371,6 +372,8 @@ struct kw_import_queue {
     bool fits;                /* on one shard */
 };
 
+/* Returns the memory that the data of all sources uses. */
+long long kw_import_source_bytes(struct kw_import_job *job);
 /* Searches the keys that go to database 0. Returns the number of queues, and points `*queues` at them. */
 unsigned kw_import_find_queues(struct kw_import_job *job, const struct kw_import_queue **queues);
 /* Does the same unless all keys have been copied, and creates the queues' key families. */
@@ -400,10 +403,19 @@ bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *a
 redisReply *kw_import_reply(struct kw_import_job *job, redisContext *link, const char *address);
 redisReply *kw_import_source_reply(const struct kw_import_key *key);
 redisReply *kw_import_target_reply(const struct kw_import_key *key);
-/* Run a command, and repeat it while a lock or an outage rejects it. `link` may be NULL, and has no replies pending. */
-redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const char *address, const char *format, ...);
+
+/*
+ * These run a command, and repeat it while a lock or an outage rejects it. `link` may be NULL, and has no replies
+ * pending. The reply belongs to the job, and is valid until its next command.
+ */
+const redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const char *address, const char *format,
+                                ...);
 #define kw_import_ask_source(import, link, ...) kw_import_ask((import)->job, link, (import)->address, __VA_ARGS__)
 #define kw_import_ask_target(job, link, ...)    kw_import_ask(job, link, (job)->options->target, __VA_ARGS__)
+#define kw_import_ask_control(job, ...)         kw_import_ask_target(job, kw_import_control_link(job), __VA_ARGS__)
+const char *kw_import_source_info(struct kw_import *import, const char *section); /* "" after an error */
+/* Takes that reply from the job, so that it outlives the next command. The caller frees it. */
+redisReply *kw_import_keep(struct kw_import_job *job, const redisReply *reply);
 
 /* Returns the server's 'min-replicas-to-write' if a cutover has made it read-only, or else 0. */
 long long kw_import_read_only_value(redisContext *link);
@@ -492,9 +504,10 @@ bool kw_import_feed_advance(struct kw_import *import, unsigned long long offset)
 bool kw_import_catch_up(struct kw_import_job *job);
 /* Sends a heartbeat if one is due, so that the source keeps the connection open. */
 void kw_import_feed_acknowledge(struct kw_import *import);
-/* Sets `end_offset` and `is_primary` from a reply to INFO replication, and frees it. False after failing the job. */
-bool kw_import_take_offset(struct kw_import *import, redisReply *info);
-bool kw_import_read_offset(struct kw_import *import); /* sends that command first */
+/* Sets `end_offset` and `is_primary` from INFO replication. Returns false after failing the job. */
+bool kw_import_read_offset(struct kw_import *import);
+/* Does the same with the next reply of a pipeline on the key's `from`. Returns the offset. */
+unsigned long long kw_import_receive_offset(const struct kw_import_key *key);
 
 /* Replays a command of the stream, or queues the keys that it changes (replay_changes.c). Each argument ends with a
  * NUL. */

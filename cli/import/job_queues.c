@@ -76,11 +76,10 @@ static void search(struct kw_import *import, unsigned database) {
     char cursor[sizeof(import->cursor)] = "0";
     for (uint64_t owed_us = 0; !kw_import_failed(job) && !kw_cli_screen_interrupted(); owed_us %= 1000) {
         uint64_t begun_us = kw_clock_us();
-        redisReply *page = kw_import_ask_source(import, link, "SCAN %s COUNT %d", cursor, SCAN_KEYS);
+        const redisReply *page = kw_import_ask_source(import, link, "SCAN %s COUNT %d", cursor, SCAN_KEYS);
         confirm(import, link, kw_redis_at(page, 1), true);
         confirm(import, link, kw_redis_at(page, 1), false);
         (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(page, 0)));
-        freeReplyObject(page);
         if (cursor[0] == '\0' || strcmp(cursor, "0") == 0) return;
         kw_import_show_status(job, "Looking for job queues.");
         owed_us += (kw_clock_us() - begun_us) * (100 - job->options->share) / job->options->share;
@@ -104,7 +103,7 @@ static bool has_prefix(const struct kw_queue *queue, const redisReply *name) {
 static void measure(struct kw_import *import, unsigned database) {
     redisContext *link = kw_import_source_link(import, database);
     unsigned long long keys = (unsigned long long)kw_cli_link_number(link, "DBSIZE", 0);
-    redisReply *page = kw_import_ask_source(import, link, "SCAN 0 COUNT %d", SCAN_KEYS);
+    const redisReply *page = kw_import_ask_source(import, link, "SCAN 0 COUNT %d", SCAN_KEYS);
     const redisReply *names = kw_redis_at(page, 1);
     KW_REDIS_FOREACH (name, names) (void)redisAppendCommand(link, "MEMORY USAGE %b", name->str, name->len);
     KW_REDIS_FOREACH (name, names) {
@@ -117,24 +116,24 @@ static void measure(struct kw_import *import, unsigned database) {
         }
         freeReplyObject(reply);
     }
-    freeReplyObject(page);
+}
+
+long long kw_import_source_bytes(struct kw_import_job *job) {
+    long long bytes = 0;
+    for (unsigned i = 0; i < job->count; i++)
+        bytes += kw_redis_info_number(kw_import_source_info(&job->sources[i], "memory"), "used_memory_dataset");
+    return bytes;
 }
 
 /* Returns the bytes that the fullest shard could still take after an import that spreads all keys evenly. */
 static long long find_room(struct kw_import_job *job) {
-    long long total = 0, shards = 0, room = LLONG_MAX;
-    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        redisReply *info = kw_import_ask_source(import, import->source, "INFO memory");
-        total += kw_redis_info_number(kw_redis_string(info), "used_memory_dataset");
-        freeReplyObject(info);
-    }
-    redisReply *info = kw_import_ask_target(job, kw_import_control_link(job), "INFO shards");
+    long long total = kw_import_source_bytes(job), shards = 0, room = LLONG_MAX;
+    const redisReply *info = kw_import_ask_control(job, "INFO shards");
     for (const char *at = kw_redis_string(info); (at = strstr(at, "# Shard ")) != NULL; at++, shards++) {
         long long limit = kw_redis_info_number(at, "maxmemory") / 100 * FULL_PERCENT;
         long long left = limit - kw_redis_info_number(at, "used_memory");
         if (limit > 0 && left < room) room = left;
     }
-    freeReplyObject(info);
     return shards > 1 ? room - total / shards : LLONG_MAX;
 }
 
@@ -170,14 +169,13 @@ static void learn(struct kw_import_job *job, struct kw_str *why) {
         if (!each->fits && why->len == 0)
             kw_str_printf(why, " Queue '%s' would take too much of one shard's memory.", each->queue.prefix);
         if (!each->fits) continue;
-        redisReply *reply = kw_import_ask_target(job, kw_import_control_link(job), "KEYWAY FAMILY LEARN %s %s",
-                                                 kw_queue_library(&each->queue), each->queue.prefix);
+        const redisReply *reply =
+            kw_import_ask_control(job, "KEYWAY FAMILY LEARN %s %s", kw_queue_library(&each->queue), each->queue.prefix);
         const char *error = kw_redis_error(reply, NULL);
         if (error == NULL)
             found.list[kept++] = *each;
         else if (why->len == 0)
             kw_str_printf(why, " First error: %s", error);
-        freeReplyObject(reply);
         for (unsigned i = 0; i < job->count; i++) kw_import_feed_acknowledge(&job->sources[i]);
     }
     found.count = kept;

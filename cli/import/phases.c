@@ -12,17 +12,14 @@
 
 /* A server that has the command rejects this call for its arguments. */
 static bool has_command(struct kw_import *import, const char *name) {
-    redisReply *reply = kw_import_ask_source(import, import->source, "%s", name);
-    bool found = kw_redis_is(reply, REDIS_REPLY_ERROR) && strstr(reply->str, "unknown command") == NULL;
-    freeReplyObject(reply);
-    return found;
+    const redisReply *reply = kw_import_ask_source(import, import->source, "%s", name);
+    return kw_redis_is(reply, REDIS_REPLY_ERROR) && strstr(reply->str, "unknown command") == NULL;
 }
 
 /* If the source denies COMMAND, each unknown command causes a rescan. */
 static void learn_commands(struct kw_import *import) {
-    redisReply *reply = kw_import_ask_source(import, import->source, "COMMAND");
+    const redisReply *reply = kw_import_ask_source(import, import->source, "COMMAND");
     if (reply != NULL) (void)kw_command_learn_reply(reply);
-    freeReplyObject(reply);
     import->has_field_ttls = has_command(import, "HPEXPIRETIME");
     import->has_xdelex = has_command(import, "XDELEX");
 }
@@ -32,10 +29,9 @@ bool kw_import_open(struct kw_import *import) {
     char run_id[KW_IMPORT_REPLID + 1] = "";
     import->source = kw_import_source_link(import, options->database);
     if (import->source == NULL) return false;
-    redisReply *info = kw_import_ask_source(import, import->source, "INFO server");
-    kw_redis_info_text(kw_redis_string(info), "run_id", run_id, sizeof(run_id));
-    import->expires_at = kw_redis_info_number(kw_redis_string(info), "redis_version") >= 7;
-    freeReplyObject(info);
+    const char *info = kw_import_source_info(import, "server");
+    kw_redis_info_text(info, "run_id", run_id, sizeof(run_id));
+    import->expires_at = kw_redis_info_number(info, "redis_version") >= 7;
     if (strcmp(run_id, import->run_id) != 0)
         kw_import_start_again(import->job, "%s %s since the previous run", import->address,
                               import->run_id[0] != '\0' ? "has restarted" : "has become a primary");
@@ -110,10 +106,9 @@ static struct kw_import_key *find_original(struct kw_import *import, unsigned da
     struct kw_import_key *key = kw_import_key_of_copy(job, database, copy);
     if (key == NULL && import->phase == KW_IMPORT_SWEEP &&
         !job->options->to_source(&(unsigned){database}, copy, &job->scratch)) {
-        redisReply *reply = kw_import_ask_target(job, job->targets[database], "UNLINK %b", copy.data, copy.len);
+        const redisReply *reply = kw_import_ask_target(job, job->targets[database], "UNLINK %b", copy.data, copy.len);
         if (kw_redis_is(reply, REDIS_REPLY_ERROR))
             kw_import_fail(job, "Cannot delete a key on %s: %s", job->options->target, reply->str);
-        freeReplyObject(reply);
     }
     return key;
 }
@@ -154,17 +149,17 @@ static void process_page(struct kw_import *import, redisReply *const *names, siz
 
 /* Scans one page. The cursor advances only if the entire page succeeds. */
 static void scan_page(struct kw_import *import) {
-    static const char scan[] = "SCAN %s COUNT %d";
     struct kw_import_job *job = import->job;
     bool sweeps = kw_import_phase_sweeps(import->phase);
     redisContext *link =
         sweeps ? kw_import_target_link(job, import->scanned) : kw_import_source_link(import, scanned_database(import));
-    redisReply *reply = sweeps ? kw_import_ask_target(job, link, scan, import->cursor, KW_IMPORT_PAGE)
-                               : kw_import_ask_source(import, link, scan, import->cursor, KW_IMPORT_PAGE);
+    const char *address = sweeps ? job->options->target : import->address;
+    redisReply *reply =
+        kw_import_keep(job, kw_import_ask(job, link, address, "SCAN %s COUNT %d", import->cursor, KW_IMPORT_PAGE));
     const redisReply *names = kw_redis_at(reply, 1);
     if (names == NULL)
-        kw_import_fail(job, "Cannot scan the keys on %s (%s). Run the same command again to resume.",
-                       sweeps ? job->options->target : import->address, kw_redis_error(reply, "no response"));
+        kw_import_fail(job, "Cannot scan the keys on %s (%s). Run the same command again to resume.", address,
+                       kw_redis_error(reply, "no response"));
     for (size_t at = 0; names != NULL && at < names->elements && !kw_import_failed(job); at += KW_IMPORT_PAGE)
         process_page(import, names->element + at, names->elements - at);
     if (!kw_import_failed(job)) {

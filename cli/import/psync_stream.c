@@ -32,34 +32,35 @@ static void feed_close(struct kw_import *import) {
     import->feed = NULL;
 }
 
-bool kw_import_take_offset(struct kw_import *import, redisReply *info) {
+static bool parse_offset(struct kw_import *import, const redisReply *info) {
     const char *text = kw_redis_string(info);
-    bool good = text[0] != '\0';
     import->end_offset = (unsigned long long)kw_redis_info_number(text, "master_repl_offset");
     import->is_primary = kw_redis_info_is(text, "role", "master");
     /* The offset belongs to another history. PSYNC finds out whether that continues the stream. */
     if (!kw_redis_info_is(text, "master_replid", import->replid)) feed_close(import);
-    if (!good)
-        kw_import_fail(import->job,
-                       "Cannot read the replication offset of %s (%s). Run the same command again to resume.",
-                       import->address, kw_redis_error(info, "no response"));
-    freeReplyObject(info);
-    return good;
+    if (text[0] != '\0') return true;
+    return kw_import_fail(import->job,
+                          "Cannot read the replication offset of %s (%s). Run the same command again to resume.",
+                          import->address, kw_redis_error(info, "no response"));
 }
 
 bool kw_import_read_offset(struct kw_import *import) {
-    return kw_import_take_offset(import, kw_import_ask_source(import, import->source, "INFO replication"));
+    return parse_offset(import, kw_import_ask_source(import, import->source, "INFO replication"));
+}
+
+unsigned long long kw_import_receive_offset(const struct kw_import_key *key) {
+    redisReply *info = kw_import_source_reply(key);
+    (void)parse_offset(key->source, info);
+    freeReplyObject(info);
+    return key->source->end_offset;
 }
 
 /* Reads the source's replication ID and offset. Returns false if it has no backlog. */
 static bool read_position(struct kw_import *import) {
-    redisReply *reply = kw_import_ask_source(import, import->source, "INFO replication");
-    const char *info = kw_redis_string(reply);
-    bool active = kw_redis_info_is(info, "repl_backlog_active", "1");
+    const char *info = kw_import_source_info(import, "replication");
     kw_redis_info_text(info, "master_replid", import->replid, sizeof(import->replid));
     import->offset = (unsigned long long)kw_redis_info_number(info, "master_repl_offset");
-    freeReplyObject(reply);
-    return active && import->replid[0] != '\0';
+    return kw_redis_info_is(info, "repl_backlog_active", "1") && import->replid[0] != '\0';
 }
 
 /* Sentinel remembers every replica forever, unless its port is invalid. */
@@ -149,11 +150,9 @@ static void report_overflow(const struct kw_import *import, const char *info) {
 
 /* A PSYNC that cannot continue starts a full sync, so this checks first. Returns false after restarting the job. */
 static bool backlog_has_offset(struct kw_import *import) {
-    redisReply *reply = kw_import_ask_source(import, import->source, "INFO replication");
-    const char *info = kw_redis_string(reply);
+    const char *info = kw_import_source_info(import, "replication");
     long long next = (long long)import->offset + 1;
-    bool found = false;
-    if (reply == NULL) return false;
+    if (kw_import_failed(import->job)) return false;
     if (!kw_redis_info_is(info, "repl_backlog_active", "1"))
         kw_import_start_again(
             import->job,
@@ -167,9 +166,8 @@ static bool backlog_has_offset(struct kw_import *import) {
     else if (next < kw_redis_info_number(info, "repl_backlog_first_byte_offset"))
         report_overflow(import, info);
     else
-        found = true;
-    freeReplyObject(reply);
-    return found;
+        return true;
+    return false;
 }
 
 bool kw_import_feed_open(struct kw_import *import) {
@@ -199,26 +197,21 @@ bool kw_import_feed_open(struct kw_import *import) {
 
 /* A server waits for its replicas before it saves and exits. */
 static void check_shutdown(struct kw_import *import) {
-    redisReply *info = kw_import_ask_source(import, import->source, "INFO server");
-    if (kw_redis_info_find(kw_redis_string(info), "shutdown_in_milliseconds") != NULL)
+    if (kw_redis_info_find(kw_import_source_info(import, "server"), "shutdown_in_milliseconds") != NULL)
         kw_import_fail(import->job,
                        "The %s stopped because %s is shutting down. Run the same command again once it is back.",
                        import->job->options->noun, import->address);
-    freeReplyObject(info);
 }
 
 /* 'min-replicas-to-write' counts every connection that sends heartbeats, whatever their offset. */
 static void check_min_replicas(struct kw_import *import) {
     struct kw_node_info node = {0};
-    redisReply *reply = kw_import_ask_source(import, import->source, "INFO replication");
-    const char *info = kw_redis_string(reply);
+    const char *info = kw_import_source_info(import, "replication");
     long long good = kw_redis_info_number(info, "min_slaves_good_slaves");
     (void)kw_node_info_parse(&node, info, strlen(info));
-    freeReplyObject(reply);
     if (good <= 0 || kw_node_info_is_replica(&node)) return;
-    reply = kw_import_ask_source(import, import->source, "CONFIG GET min-replicas-to-write");
+    const redisReply *reply = kw_import_ask_source(import, import->source, "CONFIG GET min-replicas-to-write");
     long long required = kw_redis_len(reply) == 2 ? strtoll(kw_redis_string(reply->element[1]), NULL, 10) : 1;
-    freeReplyObject(reply);
     if (good >= required && good - node.followers < required)
         kw_import_fail(import->job,
                        "The %s stopped because %s has too few replicas for its 'min-replicas-to-write', and would "

@@ -323,12 +323,11 @@ static void apply_to_keys(struct kw_import *import, int database, const struct k
 /* Libraries that the sources still have are loaded again before the job finishes. `name` ends with a NUL. */
 static void delete_library(struct kw_import_job *job, const char *name) {
     if (kw_library_is_internal(name)) return;
-    redisReply *reply = kw_import_ask_target(job, kw_import_control_link(job), "FUNCTION DELETE %s", name);
+    const redisReply *reply = kw_import_ask_control(job, "FUNCTION DELETE %s", name);
     const char *error = kw_redis_error(reply, NULL);
     if (error != NULL && strstr(error, "not found") == NULL)
         kw_import_fail(job, "Cannot delete the function library '%s' on %s (%s). Run the same command again to resume.",
                        name, job->options->target, error);
-    freeReplyObject(reply);
     for (unsigned i = 0; i < job->count; i++) job->sources[i].functions = 0;
 }
 
@@ -360,7 +359,8 @@ void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t
         apply(import, argv, argc);
         return;
     }
-    redisReply *info = kw_import_ask_source(import, import->source, "COMMAND INFO %b", argv[0].data, argv[0].len);
+    redisReply *info = kw_import_keep(
+        import->job, kw_import_ask_source(import, import->source, "COMMAND INFO %b", argv[0].data, argv[0].len));
     struct kw_arg *original = memcpy(kw_calloc(argc, sizeof(*argv)), argv, argc * sizeof(*argv));
     original[0] = kw_arg_of(kw_redis_string(kw_redis_at(kw_redis_at(info, 0), 0)));
     if (original[0].len > 0)

@@ -118,7 +118,7 @@ static size_t count_busy(const struct kw_import_job *job) {
 static void compare_busy_during_pause(struct kw_import_job *job) {
     unsigned pause_ms = (unsigned)FIRST_PAUSE_MS << job->verification.pauses++;
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++)
-        freeReplyObject(kw_import_ask_source(import, import->source, "CLIENT PAUSE %u WRITE", pause_ms));
+        (void)kw_import_ask_source(import, import->source, "CLIENT PAUSE %u WRITE", pause_ms);
     job->deadline_ms = kw_clock_ms() + pause_ms;
     job->verification.next_pause_ms = job->deadline_ms + RECHECK_MS;
     while (count_busy(job) > 0 && kw_import_may_continue(job) && kw_import_catch_up(job)) {
@@ -133,13 +133,12 @@ static void compare_busy_during_pause(struct kw_import_job *job) {
 /* ---- The verdict */
 
 static void check_read_from(struct kw_import_job *job) {
-    redisReply *reply = kw_import_ask_target(job, kw_import_control_link(job), "CONFIG GET read-from");
+    const redisReply *reply = kw_import_ask_control(job, "CONFIG GET read-from");
     if (kw_redis_len(reply) == 2 && !kw_redis_text_is(reply->element[1], "primary"))
         kw_import_fail(job,
                        "Cannot verify the copy, because %s reads from replicas, which lag. Run `CONFIG SET read-from "
                        "primary` there, then run the same command again.",
                        job->options->target);
-    freeReplyObject(reply);
 }
 
 void kw_import_verify_begin(struct kw_import_job *job, bool repairs) {
@@ -264,9 +263,8 @@ static void await_mapping(struct kw_import_job *job) {
 /* Returns true if a job may be running on another host. */
 static bool is_followed(struct kw_import *import) {
     struct kw_node_info node = {0};
-    redisReply *info = kw_import_ask_source(import, import->source, "INFO replication");
-    (void)kw_node_info_parse(&node, kw_redis_string(info), strlen(kw_redis_string(info)));
-    freeReplyObject(info);
+    const char *info = kw_import_source_info(import, "replication");
+    (void)kw_node_info_parse(&node, info, strlen(info));
     return node.followers > 0;
 }
 

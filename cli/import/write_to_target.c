@@ -132,16 +132,13 @@ void kw_import_flush(struct kw_import_job *job) {
 
 /* ---- Writes without a reply */
 
-/* Frees the reply to INFO keyway. */
-static bool has_no_orphans(redisReply *info) {
-    bool has_none = kw_redis_info_is(kw_redis_string(info), "requests_orphaned", "0");
-    freeReplyObject(info);
-    return has_none;
+static bool has_no_orphans(const redisReply *info) {
+    return kw_redis_info_is(kw_redis_string(info), "requests_orphaned", "0");
 }
 
 bool kw_import_resolve_doubt(struct kw_import_job *job) {
     if (!job->in_doubt) return true;
-    job->in_doubt = !has_no_orphans(kw_import_ask_target(job, kw_import_control_link(job), "INFO keyway"));
+    job->in_doubt = !has_no_orphans(kw_import_ask_control(job, "INFO keyway"));
     if (job->in_doubt && !kw_import_failed(job))
         kw_import_show_status(job, "Waiting for the nodes to finish the writes that have timed out.");
     return !job->in_doubt;
@@ -159,7 +156,9 @@ bool kw_import_close_old_writers(struct kw_import_job *job) {
         if (old->ids[i] != 0)
             responds = kw_cli_link_succeeds(link, error, sizeof(error), "CLIENT KILL ID %lld", old->ids[i]);
     }
-    bool done = responds ? has_no_orphans(kw_cli_link_command(link, "INFO keyway")) : has_exited || skips_offline(job);
+    redisReply *info = responds ? kw_cli_link_command(link, "INFO keyway") : NULL;
+    bool done = responds ? has_no_orphans(info) : has_exited || skips_offline(job);
+    freeReplyObject(info);
     redisFree(link);
     if (!done)
         kw_import_show_status(job, "Waiting for proxy %s to drop the writes of the previous run (%s).%s", old->proxy,
@@ -252,8 +251,7 @@ static void start_again(struct kw_import_job *job) {
 /* Returns false if a primary does not respond. */
 static bool survey_target(struct kw_import_job *job, struct survey *survey) {
     const struct kw_import_options *options = job->options;
-    redisReply *reply =
-        kw_import_ask_target(job, kw_import_control_link(job), options->target_is_proxy ? "INFO shards" : "INFO");
+    const redisReply *reply = kw_import_ask_control(job, options->target_is_proxy ? "INFO shards" : "INFO");
     bool known = true;
     *survey = (struct survey){.first = survey->first, .count = survey->count, .fewest = UINT_MAX};
     for (const char *at = kw_redis_string(reply), *next; at != NULL && known; at = next != NULL ? next + 1 : NULL) {
@@ -262,7 +260,6 @@ static bool survey_target(struct kw_import_job *job, struct survey *survey) {
     }
     if (kw_redis_is_error(reply, "NOPERM"))
         kw_import_fail(job, "Cannot run INFO on %s: %s", options->target, reply->str);
-    freeReplyObject(reply);
     if (!known) {
         if (!kw_import_failed(job))
             kw_import_show_status(job, "Waiting for every primary of %s to respond.", options->target);
@@ -288,14 +285,13 @@ bool kw_import_check_history(struct kw_import_job *job) {
 /* WAIT makes the replicas report their offsets at once. A proxy also checks where the connection's writes went. */
 static bool wait_for_replicas(struct kw_import_job *job, redisContext *link, unsigned replicas) {
     if (link == NULL) return true;
-    redisReply *reply = kw_import_ask_target(job, link, "WAIT %u %d", replicas, WAIT_MS);
+    const redisReply *reply = kw_import_ask_target(job, link, "WAIT %u %d", replicas, WAIT_MS);
     bool good = kw_redis_is(reply, REDIS_REPLY_INTEGER);
     if (kw_redis_is_error(reply, "INDOUBT"))
         start_again(job);
     else if (!good)
         kw_import_fail(job, "Cannot wait for the replicas of %s (%s). Run the same command again to resume.",
                        job->options->target, kw_redis_error(reply, "no response"));
-    freeReplyObject(reply);
     return good;
 }
 
@@ -348,11 +344,11 @@ bool kw_import_confirm(struct kw_import_job *job, unsigned ms) {
 
 /* Returns the reply to FUNCTION LIST, which is an error before Redis 7. */
 static redisReply *list_libraries(struct kw_import *import) {
-    redisReply *libraries = kw_import_ask_source(import, import->source, "FUNCTION LIST WITHCODE");
+    const redisReply *libraries = kw_import_ask_source(import, import->source, "FUNCTION LIST WITHCODE");
     const char *error = kw_redis_error(libraries, NULL);
     if (error != NULL && strstr(error, "unknown command") == NULL)
         kw_import_fail(import->job, "Cannot list the functions on %s: %s", import->address, error);
-    return libraries;
+    return kw_import_keep(import->job, libraries);
 }
 
 /* Returns the code of an application's library, or NULL for one of Keyway's. */
@@ -364,13 +360,11 @@ static const redisReply *code_of(const redisReply *library) {
 static void load_library(struct kw_import_job *job, const redisReply *library) {
     const redisReply *code = code_of(library);
     if (code == NULL || kw_import_failed(job)) return;
-    redisReply *reply = kw_import_ask_target(job, kw_import_control_link(job), "FUNCTION LOAD REPLACE %b", code->str,
-                                             (size_t)code->len);
+    const redisReply *reply = kw_import_ask_control(job, "FUNCTION LOAD REPLACE %b", code->str, (size_t)code->len);
     if (kw_redis_is(reply, REDIS_REPLY_ERROR))
         kw_import_fail(job,
                        "Cannot load the function library '%s' on %s (%s). Fix that, then run the same command again.",
                        kw_redis_map_string(library, "library_name"), job->options->target, reply->str);
-    freeReplyObject(reply);
 }
 
 /* Reads every source, because a shard that has just been added may not have all libraries yet. */
@@ -397,8 +391,7 @@ bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing
         KW_REDIS_FOREACH (library, libraries) {
             const char *own = kw_redis_map_string(library, "library_name");
             if (code_of(library) == NULL || name->len > 0) continue;
-            if (copies == NULL)
-                copies = kw_import_ask_target(job, kw_import_control_link(job), "FUNCTION LIST WITHCODE");
+            if (copies == NULL) copies = kw_import_keep(job, kw_import_ask_control(job, "FUNCTION LIST WITHCODE"));
             const redisReply *copy = kw_redis_find_map(copies, "library_name", own);
             if (copy == NULL ? or_missing
                              : strcmp(kw_redis_map_string(copy, "library_code"), code_of(library)->str) != 0)
