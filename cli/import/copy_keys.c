@@ -294,7 +294,7 @@ static bool copy_batch(struct kw_import *import, struct kw_import_key *const *ke
         if (!job->done && !job->only_groups) requeue(job->key);
         kw_str_deinit(&job->read);
         freeReplyObject(job->saved);
-        kw_rebuild_stream_free(job->stream);
+        kw_free(job->stream);
     }
     bool spoiled = jobs[0].spoiled;
     kw_free(jobs);

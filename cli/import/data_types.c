@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/resp/command_writer.h"
 #include "cluster/redis_reply.h"
 
 enum {
@@ -73,12 +74,10 @@ void kw_rebuild_format_lookup(struct kw_str *out, const char *command, struct kw
                               size_t step) {
     KW_ASSERT(step == 1 || step == 2);
     size_t count = kw_redis_len(elements) / step;
-    bool counts_fields = strcmp(command, "HPEXPIRETIME") == 0;
-    kw_str_resp_array(out, count + (counts_fields ? 4 : 2));
-    kw_str_resp_text(out, command);
-    kw_str_resp_bulk(out, key.data, key.len);
-    if (counts_fields) kw_str_resp_text(out, "FIELDS");
-    if (counts_fields) kw_str_resp_count(out, count);
+    if (strcmp(command, "HPEXPIRETIME") == 0)
+        kw_resp_command_start(out, count, "%s %.*s FIELDS %zu", command, KW_ARG(key), count);
+    else
+        kw_resp_command_start(out, count, "%s %.*s", command, KW_ARG(key));
     for (size_t i = 0; i < count; i++)
         kw_str_resp_bulk(out, elements->element[i * step]->str, elements->element[i * step]->len);
 }
@@ -121,10 +120,10 @@ static void on_dump(struct kw_rebuild *job, const redisReply *payload) {
     job->is_stream = type == DUMP_OLD_STREAM || type >= DUMP_STREAM;
     job->has_field_ttls = type >= DUMP_FIRST_FIELD_TTLS && (type < DUMP_STREAM || type > DUMP_ARRAY);
     job->has_written = true;
-    kw_str_resp_array(&out, is_absolute ? 6 : 5);
-    kw_str_resp_text(&out, "RESTORE");
-    kw_str_resp_bulk(&out, key->copy, key->copy_len);
-    kw_str_resp_count(&out, ttl_ms == KW_IMPORT_NO_TTL ? 0 : ttl_ms > 0 ? (unsigned long long)ttl_ms : 1);
+    kw_resp_command_start(&out, is_absolute ? 3 : 2, "RESTORE %.*s %lld", (int)key->copy_len, key->copy,
+                          ttl_ms == KW_IMPORT_NO_TTL ? 0
+                          : ttl_ms > 0               ? ttl_ms
+                                                     : 1);
     kw_str_resp_bulk(&out, payload->str, payload->len);
     kw_str_resp_text(&out, "REPLACE");
     if (is_absolute) kw_str_resp_text(&out, "ABSTTL");
@@ -176,9 +175,7 @@ static size_t write_elements(struct kw_rebuild *job, const redisReply *list) {
         for (size_t bytes = 0; to < count && (to % step != 0 || (to - from < PART_ELEMENTS && bytes < PART_BYTES));)
             bytes += list->element[to++]->len;
         kw_str_clear(&out);
-        kw_str_resp_array(&out, 2 + to - from);
-        kw_str_resp_text(&out, job->type->add);
-        kw_str_resp_bulk(&out, job->key->copy, job->key->copy_len);
+        kw_resp_command_start(&out, to - from, "%s %.*s", job->type->add, (int)job->key->copy_len, job->key->copy);
         for (size_t i = from; i < to; i++)
             kw_str_resp_bulk(&out, list->element[i ^ swap]->str, list->element[i ^ swap]->len);
         kw_import_write(job->key, KW_IMPORT_WRITE_COPY, out.data, out.len);
@@ -270,8 +267,7 @@ static void on_type(struct kw_rebuild *job, const redisReply *reply) {
             &reason,
             "its type '%.40s' can only be copied to a server that has the type and reads the source's DUMP format",
             name);
-        key->reason = kw_strdup(reason.data);
-        kw_str_deinit(&reason);
+        key->reason = reason.data;
     }
 }
 

@@ -61,7 +61,6 @@ void kw_rebuild_finish(struct kw_rebuild *job);
 
 /* Prepares the first read of a stream that is not copied with DUMP. */
 void kw_rebuild_stream_start(struct kw_rebuild *job);
-void kw_rebuild_stream_free(struct kw_rebuild_stream *stream); /* NULL is allowed */
 
 /* Handles the reply to XINFO GROUPS. */
 kw_rebuild_handler kw_rebuild_group_counters;

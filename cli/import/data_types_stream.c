@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "base/alloc.h"
+#include "base/resp/command_writer.h"
 #include "cli/import/data_types.h"
 #include "cluster/redis_reply.h"
 
@@ -22,10 +23,10 @@ struct entry_id {
 };
 
 struct kw_rebuild_stream {
-    struct entry_id *ids; /* owned; the IDs that were pending in any group when the copy began, in order */
-    size_t count, next;   /* `next` is the first that step 1 has not passed */
-    struct entry_id last; /* the highest ID on the target */
-    long long limit;      /* the COUNT for XINFO, which applies to entries and to pending entries; 0 means all */
+    size_t count, next;    /* `next` is the first of `ids` that step 1 has not passed */
+    struct entry_id last;  /* the highest ID on the target */
+    long long limit;       /* the COUNT for XINFO, which applies to entries and to pending entries; 0 means all */
+    struct entry_id ids[]; /* those that were pending in any group when the copy began, in order */
 };
 
 static struct entry_id parse_id(const redisReply *reply) {
@@ -41,10 +42,11 @@ static int compare_ids(const void *left, const void *right) {
     return a->sequence < b->sequence ? -1 : a->sequence > b->sequence;
 }
 
-static void collect_pending_ids(struct kw_rebuild_stream *stream, const redisReply *groups) {
+static void collect_pending_ids(struct kw_rebuild *job, const redisReply *groups) {
     size_t total = 0;
     KW_REDIS_FOREACH (group, groups) total += kw_redis_len(kw_redis_map_get(group, "pending"));
-    stream->ids = kw_calloc(total + 1, sizeof(*stream->ids));
+    struct kw_rebuild_stream *stream = kw_realloc(job->stream, sizeof(*stream) + total * sizeof(*stream->ids));
+    job->stream = stream;
     KW_REDIS_FOREACH (group, groups) {
         const redisReply *rows = kw_redis_map_get(group, "pending");
         KW_REDIS_FOREACH (row, rows) stream->ids[stream->count++] = parse_id(kw_redis_at(row, PENDING_ID));
@@ -57,12 +59,8 @@ static void collect_pending_ids(struct kw_rebuild_stream *stream, const redisRep
 /* The MINID option trims nothing. It keeps a key family's 'stream-maxlen' from trimming the copy. */
 static size_t add_entry(struct kw_rebuild *job, const redisReply *id, const redisReply *fields) {
     struct kw_str out = {0};
-    kw_str_resp_array(&out, 5 + kw_redis_len(fields));
-    kw_str_resp_text(&out, "XADD");
-    kw_str_resp_bulk(&out, job->key->copy, job->key->copy_len);
-    kw_str_resp_text(&out, "MINID");
-    kw_str_resp_text(&out, "0");
-    kw_str_resp_text(&out, kw_redis_string(id));
+    kw_resp_command_start(&out, kw_redis_len(fields), "XADD %.*s MINID 0 %s", (int)job->key->copy_len, job->key->copy,
+                          kw_redis_string(id));
     KW_REDIS_FOREACH (field, fields) kw_str_resp_bulk(&out, field->str, field->len);
     kw_import_write(job->key, KW_IMPORT_WRITE_COPY, out.data, out.len);
     size_t bytes = out.len;
@@ -247,7 +245,7 @@ static void begin(struct kw_rebuild *job, const redisReply *info) {
     /* This is the only way to create a stream that has never had an entry. */
     kw_rebuild_write(job, "XGROUP CREATE %b import 0 MKSTREAM", key->copy, key->copy_len);
     kw_rebuild_write(job, "XGROUP DESTROY %b import", key->copy, key->copy_len);
-    collect_pending_ids(job->stream, kw_redis_map_get(info, "groups"));
+    collect_pending_ids(job, kw_redis_map_get(info, "groups"));
     job->length = (size_t)kw_redis_map_int(info, "length", 0);
     (void)add_entries(job, kw_redis_map_get(info, "entries"));
     if (job->in_parts)
@@ -274,10 +272,4 @@ void kw_rebuild_stream_start(struct kw_rebuild *job) {
     job->stream = kw_calloc(1, sizeof(*job->stream));
     job->stream->limit = job->in_parts ? 1 : 0;
     read_info(job, on_first_info);
-}
-
-void kw_rebuild_stream_free(struct kw_rebuild_stream *stream) {
-    if (stream == NULL) return;
-    kw_free(stream->ids);
-    kw_free(stream);
 }
