@@ -68,12 +68,8 @@ static void pair_free(struct pair *pair) {
     *pair = (struct pair){0};
 }
 
-static struct kw_import_key *tracked(const struct kw_import_key *key) {
-    return kw_import_find_tracked(key->source, key->database, (struct kw_arg){key->name, key->len});
-}
-
 static bool was_changed(const struct kw_import_key *key) {
-    const struct kw_import_key *own = tracked(key);
+    const struct kw_import_key *own = kw_import_tracked(key);
     return own != NULL && own->was_changed;
 }
 
@@ -118,7 +114,7 @@ static bool read_source(const struct kw_import_key *first) {
     kw_import_charge(import, begun_us);
     if (!kw_import_feed_advance(import, before)) return false;
     for (struct read *read = reads.list; read < end; read++) {
-        struct kw_import_key *own = tracked(read->key);
+        struct kw_import_key *own = kw_import_tracked(read->key);
         if (own != NULL) own->was_changed = false;
     }
     return kw_import_feed_advance(import, after);
@@ -142,7 +138,7 @@ static void run_reads(void) {
         if (kw_import_failed(first->source->job) || kw_cli_screen_interrupted() || !read_source(first)) return;
     } while (was_changed(first) && repeats-- > 0);
     for (struct read *read = reads.list; read < end; read++) {
-        if (was_changed(read->key) || (is_queued(read->key) && tracked(read->key) == NULL))
+        if (was_changed(read->key) || (is_queued(read->key) && kw_import_tracked(read->key) == NULL))
             add_doubt(read->key, KW_IMPORT_CHANGING);
         if (read->scanned != NULL) format_lookup(read);
         (void)redisAppendFormattedCommand(read->key->to, read->copy.data, read->copy.len);
@@ -212,7 +208,7 @@ static bool lists_equal(struct kw_import_key *key, struct pair *pair) {
         bool same = receive(pair, key) && equal(pair->source, pair->copy);
         long long length = kw_redis_int(pair->source, 0);
         if (!receive(pair, key) || !same || !equal(pair->source, pair->copy) || was_changed(key)) return false;
-        const struct kw_import_key *own = tracked(key);
+        const struct kw_import_key *own = kw_import_tracked(key);
         long long balance = (own != NULL ? (long long)own->added : 0) - length; /* each removal raises it */
         long long removed = compared > 0 && balance > previous ? balance - previous : 0;
         previous = balance;

@@ -191,15 +191,15 @@ unsigned kw_import_parse_databases(const char *info) {
 }
 
 /* The reply has a line such as "db3:keys=12,expires=0" for each database that has keys. */
-unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest) {
+void kw_import_read_databases(struct kw_import *import) {
     const struct kw_import_options *options = import->job->options;
     const redisReply *reply = kw_import_ask_source(import, import->source, "INFO keyspace");
     const char *line = kw_redis_string(reply);
-    unsigned databases = kw_import_parse_databases(line);
+    import->databases = kw_import_parse_databases(line);
     if (line[0] == '\0')
         kw_import_fail(import->job, "Cannot list the databases of %s: %s", import->address,
                        kw_redis_error(reply, "no response"));
-    *highest = 0;
+    import->highest = 0;
     import->keys = 0;
     while ((line = strstr(line, "\ndb")) != NULL) {
         char *end;
@@ -209,22 +209,24 @@ unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest) {
         unsigned long long keys = strtoull(line + strlen(":keys="), NULL, 10);
         if (keys == 0) continue;
         if (options->all_databases || database == options->database) import->keys += keys;
-        if (database > *highest) *highest = database;
+        if (database > import->highest) import->highest = database;
     }
-    return databases;
 }
 
 void kw_import_update_filled(struct kw_import_job *job) {
-    unsigned highest, databases = 0;
+    unsigned databases = 0;
     if (!job->options->all_databases) return;
-    for (unsigned i = 0; i < job->count; i++) databases |= kw_import_read_databases(&job->sources[i], &highest);
+    for (unsigned i = 0; i < job->count; i++) {
+        kw_import_read_databases(&job->sources[i]);
+        databases |= job->sources[i].databases;
+    }
     if (!kw_import_failed(job)) job->filled &= databases;
 }
 
 void kw_import_refresh_databases(struct kw_import *import) {
-    unsigned highest, databases = kw_import_read_databases(import, &highest);
-    if (!import->job->options->all_databases || kw_import_source_link(import, highest) == NULL) return;
+    kw_import_read_databases(import);
+    if (!import->job->options->all_databases || kw_import_source_link(import, import->highest) == NULL) return;
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
-        if (databases >> database & 1) (void)kw_import_target_link(import->job, database);
+        if (import->databases >> database & 1) (void)kw_import_target_link(import->job, database);
     }
 }

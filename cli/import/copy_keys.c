@@ -20,10 +20,6 @@
 
 enum { UNKNOWN_BYTES = 1024 * 1024, REPEATS_MAX = 10, ATTEMPTS_IN_PARTS = 2, THROTTLE_MAX_US = 1000 * 1000 };
 
-static struct kw_import_key *tracked(const struct kw_import_key *key) {
-    return kw_import_find_tracked(key->source, key->database, (struct kw_arg){key->name, key->len});
-}
-
 static void requeue(const struct kw_import_key *key) {
     kw_import_invalidate(key, key->is_late);
 }
@@ -58,7 +54,7 @@ static void on_read_error(struct kw_rebuild *job, const char *error) {
     const struct kw_import_key *key = job->key;
     bool is_locked = kw_module_is_rejection(error); /* or fenced; usually for a moment */
     /* Read again instead of losing the parts, unless the key has changed or moved. */
-    if (is_locked && job->has_written && tracked(key) != NULL) return;
+    if (is_locked && job->has_written && kw_import_tracked(key) != NULL) return;
     job->done = true;
     if (has_code(error, "MOVED ") || has_code(error, "ASK "))
         follow_redirect(key, error);
@@ -174,7 +170,7 @@ static bool read_round(struct kw_import *import, struct kw_rebuild *jobs, unsign
 
 /* Runs at the first offset. The reply includes every change that the key has been queued for until then. */
 static void watch(struct kw_rebuild *job) {
-    struct kw_import_key *key = job->key, *own = tracked(key);
+    struct kw_import_key *key = job->key, *own = kw_import_tracked(key);
     if (job->only_groups ? own != NULL : !job->has_written) {
         const struct kw_import_key *queued = kw_import_set_find(&key->source->changed, key);
         key->is_late = key->is_late && (queued == NULL || queued->is_late);
@@ -187,7 +183,7 @@ static void watch(struct kw_rebuild *job) {
 /* Runs at the second offset. A key that is no longer tracked has been queued again. */
 static void handle_reply(struct kw_rebuild *job) {
     KW_ASSERT(!job->done);
-    struct kw_import_key *key = job->key, *own = tracked(key);
+    struct kw_import_key *key = job->key, *own = kw_import_tracked(key);
     bool is_exact = own != NULL && !own->was_changed;
     if (job->reply->type == REDIS_REPLY_ERROR || job->ttl->type != REDIS_REPLY_INTEGER) {
         on_read_error(job, kw_redis_error(job->reply, kw_redis_error(job->ttl, "unexpected reply")));
@@ -206,13 +202,13 @@ static void handle_reply(struct kw_rebuild *job) {
     kw_str_clear(&job->read);
     job->handler(job, job->reply);
     if (job->has_written) key->is_late = false; /* until it is complete, the copy lacks earlier writes too */
-    own = tracked(key);
+    own = kw_import_tracked(key);
     if (own != NULL && job->has_written) own->state = job->has_field_ttls ? KW_IMPORT_UNWRITTEN : KW_IMPORT_PARTIAL;
 }
 
 /* Runs once the target has acknowledged the entire key. */
 static void on_written(struct kw_rebuild *job) {
-    struct kw_import_key *key = job->key, *own = tracked(key);
+    struct kw_import_key *key = job->key, *own = kw_import_tracked(key);
     kw_import_set_remove(&key->source->unreplicated, key);
     if (key->is_vector_set || (key->source->has_xdelex && (job->only_groups || job->is_stream)))
         (void)kw_import_set_add(&key->source->unreplicated, key);
@@ -260,7 +256,7 @@ static bool run_round(struct kw_import *import, struct kw_rebuild *jobs, unsigne
 
 static void announce_large_key(const struct kw_rebuild *job) {
     char name[KW_IMPORT_SHOWN], size[KW_CLI_AMOUNT_SIZE];
-    kw_import_clear_progress(job->key->source->job);
+    kw_import_clear_progress();
     kw_report_progress("Copying the large key %s (%s)%s.", kw_import_key_format(job->key, name),
                        kw_cli_amount_bytes(size, job->size),
                        job->in_parts ? "" : " with one command, because copying it in parts has failed");
@@ -282,7 +278,7 @@ static bool copy_batch(struct kw_import *import, struct kw_import_key *const *ke
     struct kw_rebuild *jobs = kw_calloc(count, sizeof(*jobs));
     for (unsigned i = 0; i < count; i++) {
         jobs[i] = (struct kw_rebuild){.key = keys[i], .size = sizes[i], .begun_ms = kw_clock_ms()};
-        jobs[i].only_groups = tracked(keys[i]) != NULL;
+        jobs[i].only_groups = kw_import_tracked(keys[i]) != NULL;
         if (jobs[i].only_groups) jobs[i].size = 0;
         jobs[i].in_parts = allows_parts && jobs[i].size >= KW_IMPORT_LARGE_BYTES;
         kw_rebuild_start(&jobs[i]);

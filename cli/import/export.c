@@ -11,14 +11,11 @@
  *
  * A change of any other family can give a stored name another meaning. All keys are then copied again.
  */
-#include "cli/import/export.h"
-
 #include <stdio.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/hash.h"
-#include "cli/command/command.h"
 #include "cli/connect/key_names.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
@@ -30,7 +27,7 @@
 enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000 };
 enum { COPY = 1, VERIFY = 2 }; /* actions */
 
-static bool reverse, dry_run;
+static bool reverse;
 static struct kw_import_options options = {.noun = "export", .share = KW_IMPORT_DEFAULT_SHARE};
 
 static struct {
@@ -210,23 +207,21 @@ static int print_plan(const struct kw_import_job *job) {
 }
 
 static int run_job(struct kw_import_job *job) {
-    unsigned long long keys = 0;
     /* A read-only cluster has been replaced, so the target may have newer data. */
     options.overwrites = reverse && kw_import_read_only_value(export.target.link) != 0 &&
                          kw_import_read_only_value(job->sources[0].source) == 0;
     claim_databases(job, kw_cli.proxy);
     if (options.inspect != NULL) return kw_import_verify(job);
     if (options.overwrites) claim_old_databases(job);
-    if (dry_run) return print_plan(job);
+    if (options.dry_run) return print_plan(job);
     kw_import_job_run(job);
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++)
-        keys += (unsigned long long)kw_cli_link_number(job->targets[i], "DBSIZE", 0);
-    return kw_import_job_report(job, keys);
+        job->keys += (unsigned long long)kw_cli_link_number(job->targets[i], "DBSIZE", 0);
+    return kw_import_job_report(job);
 }
 
 static int run_export(struct kw_cli_context *cli) {
     static char state[NAME_SIZE], scope[NAME_SIZE];
-    struct kw_import_job job = {0};
     int code = KW_EXIT_FAILED;
     if (open_target() && kw_cli_naming_read(&export.naming, cli->proxy) &&
         kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command) &&
@@ -244,12 +239,8 @@ static int run_export(struct kw_cli_context *cli) {
         options.to_source = to_source;
         options.reload_mapping = reload_mapping;
         options.cut_over = cut_over;
-        options.json = cli->json;
-        if ((dry_run || !kw_import_delegate(&options, &code)) &&
-            kw_import_job_open(&job, &options, cli->pool.topology, NULL))
-            code = run_job(&job);
+        code = kw_import_job_execute(&options, cli->pool.topology, NULL, run_job);
     }
-    kw_import_job_close(&job);
     kw_cli_naming_deinit(&export.naming);
     kw_cli_redis_node_close(&export.target);
     return code;
@@ -272,15 +263,11 @@ static int run_verify(struct kw_cli_context *cli) {
 /* ---- Command line */
 
 static bool check(struct kw_cli_context *cli) {
-    if (dry_run && cli->json) {
-        kw_report_error("Pass either --dry-run or --json, not both.");
-        return false;
-    }
     options.target = cli->args[0];
     options.target_login = kw_cli_credentials()->target;
     options.target_login.role = "target";
     options.target_login.peer = KW_TLS_EXTERNAL; /* never the cluster's TLS settings */
-    return kw_cli_external_apply(cli, &options.target_login);
+    return kw_import_check_options(&options, &options.target_login);
 }
 
 static const struct kw_cli_option options_table[] = {
@@ -288,7 +275,7 @@ static const struct kw_cli_option options_table[] = {
      .flag = &options.switches, .actions = COPY},
     {"reverse", NULL, "Overwrite the server that you have imported from and cut over, and keep it up to date",
      .flag = &reverse, .actions = COPY},
-    {"dry-run", NULL, "Print the changes without making them", .flag = &dry_run, .actions = COPY},
+    {"dry-run", NULL, "Print the changes without making them", .flag = &options.dry_run, .actions = COPY},
     {"force", NULL, "Allow --reverse to empty the databases that are empty in Keyway", .flag = &kw_cli.force,
      .actions = COPY},
     {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},

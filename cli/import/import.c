@@ -4,9 +4,7 @@
  */
 #include <stdio.h>
 
-#include "cli/command/command.h"
 #include "cli/connect/redis_node.h"
-#include "cli/import/export.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
 #include "cluster/nodes/server_module.h"
@@ -15,7 +13,7 @@ enum { TIMEOUT_MS = 30000, NAME_SIZE = 512 };
 enum { COPY = 1, VERIFY = 2 }; /* actions */
 
 static unsigned only_database = UINT_MAX, into = UINT_MAX;
-static bool is_cluster, dry_run;
+static bool is_cluster, was_prompted, has_switched;
 static struct kw_import_options options = {.noun = "import", .share = KW_IMPORT_DEFAULT_SHARE};
 
 /* ---- Names */
@@ -38,7 +36,8 @@ static bool to_source(unsigned *database, struct kw_arg name, struct kw_str *out
 /* Making the source read-only affects all of its databases. This also counts the keys for the report. */
 static void check_other_databases(struct kw_import_job *job) {
     for (unsigned i = 0; i < job->count; i++) {
-        unsigned highest, others = kw_import_read_databases(&job->sources[i], &highest);
+        kw_import_read_databases(&job->sources[i]);
+        unsigned highest = job->sources[i].highest, others = job->sources[i].databases;
         if (options.all_databases || kw_cli.force || job->request.force) continue;
         if (options.database < KW_DATABASES_MAX) others &= ~(1U << options.database);
         if (others == 0 && (highest < KW_DATABASES_MAX || highest == options.database)) continue;
@@ -78,31 +77,33 @@ static void prepare(struct kw_import_job *job) {
 }
 
 /* Copying back makes the old server writable, so only the operator knows when that is safe. */
-static int offer_way_back(struct kw_cli_context *cli, bool prompts) {
+static int offer_way_back(struct kw_cli_context *cli) {
     const char *old = cli->args[0];
     if (is_cluster || !options.all_databases || cli->json) return KW_EXIT_OK;
     kw_report_progress("To be able to go back without losing writes, copy Keyway's data to %s. That overwrites it and "
                        "makes it writable, so move all applications first.",
                        old);
     kw_report_progress("%s: keyway-cli export %s --proxy %s --reverse",
-                       prompts ? "Then type 'reverse' and press Enter, or press Ctrl-C and run this later" : "Then run",
+                       was_prompted ? "Then type 'reverse' and press Enter, or press Ctrl-C and run this later"
+                                    : "Then run",
                        old, options.target);
-    if (!prompts || !kw_import_await_word("reverse")) return KW_EXIT_OK;
+    if (!was_prompted || !kw_import_await_word("reverse")) return KW_EXIT_OK;
     kw_report_progress("The import is complete. Keyway is now the source, and another cutover goes back to %s.", old);
     return kw_cli_export_reverse(cli, &options.source_login, options.share);
 }
 
 static int run_job(struct kw_import_job *job) {
-    unsigned long long keys = 0;
-    if (options.switches && !dry_run) check_other_databases(job);
+    if (options.switches && !options.dry_run) check_other_databases(job);
     if (!options.all_databases) (void)kw_import_target_link(job, into);
-    if (options.inspect != NULL) return dry_run ? kw_import_preview(job) : kw_import_verify(job);
+    if (options.inspect != NULL) return options.dry_run ? kw_import_preview(job) : kw_import_verify(job);
     kw_import_job_run(job);
-    for (unsigned i = 0, highest; i < job->count; i++) {
-        if (!kw_import_failed(job) && !job->switched) (void)kw_import_read_databases(&job->sources[i], &highest);
-        keys += job->sources[i].keys;
+    for (unsigned i = 0; i < job->count; i++) {
+        if (!kw_import_failed(job) && !job->switched) kw_import_read_databases(&job->sources[i]);
+        job->keys += job->sources[i].keys;
     }
-    return kw_import_job_report(job, keys);
+    has_switched = job->switched;
+    was_prompted = job->is_prompting;
+    return kw_import_job_report(job);
 }
 
 static void select_databases(const char *address) {
@@ -125,7 +126,6 @@ static int run_import(struct kw_cli_context *cli) {
     static char proxy[KW_CLI_ADDRESS_SIZE];
     struct kw_topology *topology =
         is_cluster ? kw_cli_topology_read(&options.source_login, cli->args[0], TIMEOUT_MS) : NULL;
-    struct kw_import_job job = {0};
     if (!(is_cluster ? topology != NULL : is_standalone(cli->args[0])) || !kw_cli_open_proxy(cli)) {
         kw_topology_unref(topology);
         return KW_EXIT_FAILED;
@@ -134,19 +134,14 @@ static int run_import(struct kw_cli_context *cli) {
     options.target_login = kw_cli_credentials()->proxy;
     options.target_is_proxy = true;
     options.not_empty_hint = "Otherwise, choose an empty database with --db and --into.";
-    if (dry_run) options.inspect = kw_import_preview_page;
+    if (options.dry_run) options.inspect = kw_import_preview_page;
     options.prepare = prepare;
     options.to_target = to_target;
     options.to_source = to_source;
     options.cut_over = cut_over;
-    options.json = cli->json;
-    int code = KW_EXIT_FAILED;
-    if ((dry_run || !kw_import_delegate(&options, &code)) && kw_import_job_open(&job, &options, topology, cli->args[0]))
-        code = run_job(&job);
-    bool switched = code == KW_EXIT_OK && (job.switched || (options.switches && !dry_run)), prompts = job.is_prompting;
-    kw_import_job_close(&job);
+    int code = kw_import_job_execute(&options, topology, cli->args[0], run_job);
     kw_topology_unref(topology);
-    return switched ? offer_way_back(cli, prompts) : code;
+    return code == KW_EXIT_OK && (has_switched || (options.switches && !options.dry_run)) ? offer_way_back(cli) : code;
 }
 
 static int run_verify(struct kw_cli_context *cli) {
@@ -162,13 +157,9 @@ static bool check(struct kw_cli_context *cli) {
         kw_report_error("Keyway has only databases 0 to 15. Choose one for database %u with --into.", into);
         return false;
     }
-    if (dry_run && cli->json) {
-        kw_report_error("Pass either --dry-run or --json, not both.");
-        return false;
-    }
     options.source_login = kw_cli_credentials()->source;
     options.source_login.role = "source";
-    return kw_cli_external_apply(cli, &options.source_login);
+    return kw_import_check_options(&options, &options.source_login);
 }
 
 static const struct kw_cli_option options_table[] = {
@@ -180,7 +171,7 @@ static const struct kw_cli_option options_table[] = {
     {"switch", NULL, "Once verified, pause writes, copy the last changes and make the source read-only",
      .flag = &options.switches, .actions = COPY},
     {"dry-run", NULL, "Show what would be copied and how much memory it needs, without changing anything",
-     .flag = &dry_run, .actions = COPY},
+     .flag = &options.dry_run, .actions = COPY},
     {"force", NULL,
      "Allow --switch with --db or --into, although other databases become read-only without being copied",
      .flag = &kw_cli.force, .actions = COPY},

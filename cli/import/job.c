@@ -62,7 +62,7 @@ static void restart_if_needed(struct kw_import_job *job) {
             job->options->noun, job->rescan_reason, job->options->target);
         return;
     }
-    kw_import_clear_progress(job);
+    kw_import_clear_progress();
     if (job->rescan_reason[0] != '\0') kw_report_progress("Copying all keys again, because %s.", job->rescan_reason);
     job->needs_rescan = job->protects_target = false;
     job->filled = 0;
@@ -217,8 +217,8 @@ static bool verify(struct kw_import_job *job) {
     if (all->verdict == KW_IMPORT_VERIFYING) {
         if (!kw_import_verify_step(job)) return false;
         job->protects_target = job->has_differed = all->verdict == KW_IMPORT_DIFFERENT;
-        kw_import_clear_progress(job);
-        if (!job->options->json) (void)kw_import_verify_report(job, false);
+        kw_import_clear_progress();
+        if (!kw_cli.json) (void)kw_import_verify_report(job, false);
         if (is_unasked && all->verdict == KW_IMPORT_DIFFERENT)
             kw_report_progress("Still copying changes. If applications already use %s, press Ctrl-C. Otherwise, to cut "
                                "over, run this command again on this host with --switch.",
@@ -245,7 +245,7 @@ static unsigned advance(struct kw_import_job *job) {
     if (!is_ready_for_cutover(job)) return POLL_MS;
     poll_requests(job); /* the operator may have canceled it since */
     if (job->request.action != KW_IMPORT_SWITCH || !job->is_ready) return 0;
-    kw_import_clear_progress(job);
+    kw_import_clear_progress();
     job->complete = job->switched = job->options->cut_over(job);
     return job->needs_mapping ? POLL_MS : CUTOVER_RETRY_MS;
 }
@@ -278,7 +278,7 @@ void kw_import_job_run(struct kw_import_job *job) {
     bool was_following = job->request.action != KW_IMPORT_SWITCH && !options->no_follow && !kw_import_failed(job);
     if (was_following && job->verification.verdict != KW_IMPORT_DIFFERENT)
         job->complete = update_mapping(job) && finish(job);
-    kw_import_clear_progress(job);
+    kw_import_clear_progress();
     restart_if_needed(job);
     if (!job->in_doubt && job->pipeline.count == 0) job->writers.proxy[0] = '\0';
     if (job->switched)
@@ -301,7 +301,7 @@ bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last) {
             if (pause_ms > 0) kw_process_pause_ms(pause_ms < TICK_MS ? (unsigned)pause_ms : TICK_MS);
         }
     }
-    kw_import_clear_progress(job);
+    kw_import_clear_progress();
     return !kw_import_failed(job);
 }
 
@@ -330,8 +330,8 @@ static void add_primaries(struct kw_import_job *job, const struct kw_topology *t
                        job->options->noun, topology->owned_slots);
 }
 
-bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_options *options,
-                        const struct kw_topology *topology, const char *address) {
+static void open_job(struct kw_import_job *job, const struct kw_import_options *options,
+                     const struct kw_topology *topology, const char *address) {
     KW_ASSERT(options->to_target != NULL && options->to_source != NULL);
     KW_ASSERT(options->share >= 1 && options->share <= 100);
     *job = (struct kw_import_job){.options = options, .needs_mapping = options->reload_mapping != NULL};
@@ -344,11 +344,9 @@ bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_option
     if (!job->resumed) job->needs_rescan = true; /* the first scan needs no explanation */
     for (unsigned i = 0; i < job->count && kw_import_open(&job->sources[i]); i++)
         kw_import_refresh_databases(&job->sources[i]);
-    if (kw_import_failed(job)) kw_report_error("%s", job->error);
-    return !kw_import_failed(job);
 }
 
-void kw_import_job_close(struct kw_import_job *job) {
+static void close_job(struct kw_import_job *job) {
     for (unsigned i = 0; i < job->count; i++) kw_import_close(&job->sources[i]);
     close_target(job);
     kw_import_state_close(job);
@@ -361,5 +359,26 @@ void kw_import_job_close(struct kw_import_job *job) {
     kw_str_deinit(&job->checkpoint);
     kw_str_deinit(&job->scratch);
     kw_str_deinit(&job->current_name);
-    *job = (struct kw_import_job){0};
+}
+
+int kw_import_job_execute(const struct kw_import_options *options, const struct kw_topology *topology,
+                          const char *address, int (*run)(struct kw_import_job *job)) {
+    struct kw_import_job job;
+    int code = KW_EXIT_FAILED;
+    if (!options->dry_run && kw_import_delegate(options, &code)) return code;
+    open_job(&job, options, topology, address);
+    if (kw_import_failed(&job))
+        kw_report_error("%s", job.error);
+    else
+        code = run(&job);
+    close_job(&job);
+    return code;
+}
+
+bool kw_import_check_options(const struct kw_import_options *options, struct kw_cli_login *login) {
+    if (options->dry_run && kw_cli.json) {
+        kw_report_error("Pass either --dry-run or --json, not both.");
+        return false;
+    }
+    return kw_cli_external_apply(&kw_cli, login);
 }

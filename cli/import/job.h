@@ -16,7 +16,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "base/table.h"
-#include "cli/connect/credentials.h"
+#include "cli/command/command.h"
 #include "cluster/family_learning/queue_libraries.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/topology/topology.h"
@@ -144,7 +144,7 @@ struct kw_import_options {
     const char *state; /* path of the state file; NULL saves no progress */
     const char *scope; /* one word that identifies the mapping; a state file with another one is ignored */
     unsigned share;    /* percentage of a source's time to use */
-    bool json;
+    bool dry_run;
 };
 
 /* One source: a standalone server, or a primary of a cluster. */
@@ -187,6 +187,7 @@ struct kw_import {
     unsigned scanned; /* the phase's position: an index into `links` or the job's `targets`, and a cursor */
     char cursor[24];
 
+    unsigned databases, highest; /* that have keys: a bit mask of those below 16, and the highest of all, or 0 */
     unsigned long long keys, seen, copied; /* `keys` includes those that the job skips; `seen` counts this phase only */
 };
 
@@ -295,30 +296,33 @@ struct kw_import_job {
 /* ---- Jobs (job.c) */
 
 /*
- * Loads the state file, and connects to the primaries of `topology`, or to the standalone server at `address` if that
- * is NULL. `options` is borrowed. Returns false after reporting an error. Call kw_import_job_close either way.
+ * Loads the state file, connects to the primaries of `topology`, or to the standalone server at `address` if that is
+ * NULL, and calls `run`. A job that is already running gets the request instead. Returns an enum kw_exit.
  */
-bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_options *options,
-                        const struct kw_topology *topology, const char *address);
-void kw_import_job_close(struct kw_import_job *job);
+int kw_import_job_execute(const struct kw_import_options *options, const struct kw_topology *topology,
+                          const char *address, int (*run)(struct kw_import_job *job));
+/* Validates the command line, and completes the `login` for the server outside the cluster. False after an error. */
+bool kw_import_check_options(const struct kw_import_options *options, struct kw_cli_login *login);
 
 /* Copies and shows progress until the job cuts over, fails, is interrupted, or is complete with `no_follow`. */
 void kw_import_job_run(struct kw_import_job *job);
 /* Waits until every primary of the target responds. Returns false after failing the job. */
 bool kw_import_job_await_target(struct kw_import_job *job);
-/* Instead of running the job, passes the keys of each phase up to `last` to `inspect`. Returns false after failing the
- * job. */
+/* Instead of running the job, passes the keys of each phase up to `last` to `inspect`. False after failing it. */
 bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last);
 
-/* ---- Output (progress.c, outcome.c) */
+/* Continues an import as `export --reverse` (export.c), to its source, which accepts `login`. Returns an exit code. */
+int kw_cli_export_reverse(struct kw_cli_context *cli, const struct kw_cli_login *login, unsigned share);
+
+/* ---- Output (output.c) */
 
 /* Prints a line of progress, unless it has just done so. */
 void kw_import_show_progress(struct kw_import_job *job);
 /* Does the same, and adds a sentence about what is taking long to the lines of the next few seconds. */
 void kw_import_show_status(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
-void kw_import_clear_progress(const struct kw_import_job *job);
-/* Reports the outcome of an import or export of `keys` keys. Returns an enum kw_exit. */
-int kw_import_job_report(struct kw_import_job *job, unsigned long long keys);
+void kw_import_clear_progress(void);
+/* Reports the outcome of an import or export. Set the job's `keys` first. Returns an enum kw_exit. */
+int kw_import_job_report(struct kw_import_job *job);
 
 /* ---- The operator's requests (requests.c). A process has one running job at a time. */
 
@@ -422,8 +426,8 @@ long long kw_import_read_only_value(redisContext *link);
 
 /* Returns the bit mask of the databases below 16 that have keys, from the reply to INFO keyspace. */
 unsigned kw_import_parse_databases(const char *info);
-/* Does that for a source, and refreshes its `keys`. `*highest` may be a higher database, or is 0. */
-unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest);
+/* Refreshes the source's `keys`, `databases` and `highest`. */
+void kw_import_read_databases(struct kw_import *import);
 /* With `all_databases`, removes the databases that are empty on all sources from `filled`. */
 void kw_import_update_filled(struct kw_import_job *job);
 /* Refreshes the source's `keys`. With `all_databases`, also claims each database that has keys. */
@@ -471,6 +475,10 @@ struct kw_import_key *kw_import_track(const struct kw_import_key *key);
 /* Returns the key if it is tracked for this source. It is valid until the next write, flush or read of a stream. */
 struct kw_import_key *kw_import_find_tracked(struct kw_import *import, unsigned database, struct kw_arg name);
 
+static inline struct kw_import_key *kw_import_tracked(const struct kw_import_key *key) {
+    return kw_import_find_tracked(key->source, key->database, (struct kw_arg){key->name, key->len});
+}
+
 /*
  * Gives the job's keys their names under a new mapping. No write may be in flight. `mapping` identifies the part whose
  * changes can give a name another meaning. If that differs, also from the previous run's, all keys are copied again.
@@ -509,8 +517,7 @@ bool kw_import_read_offset(struct kw_import *import);
 /* Does the same with the next reply of a pipeline on the key's `from`. Returns the offset. */
 unsigned long long kw_import_receive_offset(const struct kw_import_key *key);
 
-/* Replays a command of the stream, or queues the keys that it changes (replay_changes.c). Each argument ends with a
- * NUL. */
+/* Replays a command of the stream, or queues the keys that it changes (replay_changes.c). Arguments end with NUL. */
 void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc);
 
 /* ---- Copying (copy_keys.c) */

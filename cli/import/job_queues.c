@@ -187,7 +187,7 @@ void kw_import_learn_queues(struct kw_import_job *job) {
     const struct kw_import_queue *queues;
     unsigned count = is_copying(job) ? kw_import_find_queues(job, &queues) : 0;
     learn(job, &why);
-    kw_import_clear_progress(job);
+    kw_import_clear_progress();
     if (count > 0 && is_copying(job))
         kw_report_progress("Key families for job queues: %u of %u created.%s", found.count, count,
                            why.len > 0 ? why.data : "");

@@ -18,7 +18,6 @@
 
 #include "base/digest.h"
 #include "base/random.h"
-#include "cli/command/command.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
@@ -65,7 +64,7 @@ bool kw_import_await_word(const char *word) {
 void kw_import_prompt(struct kw_import_job *job) {
     job->is_prompting = has_terminal();
     if (job->is_prompting) (void)tcflush(STDIN_FILENO, TCIFLUSH);
-    kw_import_clear_progress(job);
+    kw_import_clear_progress();
     kw_report_progress("Ready to cut over, and still copying changes. To make the source read-only, %s.",
                        job->is_prompting ? "type 'switch' and press Enter"
                                          : "leave this command running, and run it again on this host with --switch");
@@ -121,7 +120,7 @@ static int connect_to_job(const struct kw_import_options *options) {
 
 bool kw_import_delegate(const struct kw_import_options *options, int *exit_code) {
     bool verifies = options->inspect != NULL;
-    struct kw_import_request request = {verifies ? KW_IMPORT_VERIFY : KW_IMPORT_SWITCH, options->json, kw_cli.force,
+    struct kw_import_request request = {verifies ? KW_IMPORT_VERIFY : KW_IMPORT_SWITCH, kw_cli.json, kw_cli.force,
                                         options->skips_offline, options->skips_verify};
     int fd = verifies || options->switches ? connect_to_job(options) : -1;
     if (fd < 0 || send(fd, &request, sizeof(request), MSG_NOSIGNAL) != sizeof(request)) {
@@ -164,7 +163,7 @@ void kw_import_requests_close(void) {
 bool kw_import_requests_poll(struct kw_import_job *job) {
     struct kw_import_request request = {.action = KW_IMPORT_SWITCH};
     if (requester >= 0 && is_readable(requester, 0)) {
-        kw_import_clear_progress(job);
+        kw_import_clear_progress();
         kw_report_progress("The request was canceled. Still copying changes.");
         if (job->verification.verdict == KW_IMPORT_VERIFYING && job->verification.repairs) {
             job->verification.verdict = KW_IMPORT_UNVERIFIED; /* the next comparison only reports differences */

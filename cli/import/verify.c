@@ -27,7 +27,7 @@ static void record_difference(const struct kw_import_key *key) {
     struct kw_import_verification *all = &key->source->job->verification;
     char name[KW_IMPORT_SHOWN];
     if (all->different++ >= SHOWN) return;
-    kw_import_clear_progress(key->source->job);
+    kw_import_clear_progress();
     if (all->repairs)
         kw_report_progress("Copying key %s again, because %s.", kw_import_key_format(key, name), key->mismatch);
     else
@@ -81,8 +81,7 @@ void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count) {
         struct kw_import_key *key = keys[i];
         struct kw_import *import = key->source;
         /* Other clients can run during the reads of a page, but rarely during those of one key. */
-        if (key->mismatch != NULL && key->doubt == KW_IMPORT_CHANGING && count > 1 &&
-            kw_import_find_tracked(import, key->database, (struct kw_arg){key->name, key->len}) != NULL)
+        if (key->mismatch != NULL && key->doubt == KW_IMPORT_CHANGING && count > 1 && kw_import_tracked(key) != NULL)
             kw_import_compare(&key, 1);
         if (key->mismatch == NULL || (import->job->started && !judge(key))) continue;
         keep(key->changes == CHANGES_MAX || import->job->verification.verdict == KW_IMPORT_EQUAL ? &import->busy
@@ -302,8 +301,8 @@ int kw_import_verify(struct kw_import_job *job) {
     while (job->verification.verdict == KW_IMPORT_EQUAL && !kw_import_failed(job) &&
            !kw_import_is_replicated(job, CONFIRM_MS))
         kw_process_pause_ms(RECHECK_MS);
-    kw_import_clear_progress(job);
-    int code = kw_import_verify_report(job, job->options->json);
+    kw_import_clear_progress();
+    int code = kw_import_verify_report(job, kw_cli.json);
     if (code == KW_EXIT_DEGRADED)
         kw_report_progress(followed ? "An %s seems to be running elsewhere. To rule out its lag, run this command on "
                                       "its host, with the same addresses."

@@ -297,7 +297,7 @@ static bool wait_for_replicas(struct kw_import_job *job, redisContext *link, uns
 
 static void report_offline(struct kw_import_job *job, const char *replica) {
     if (strcmp(job->offline, replica) != 0) {
-        kw_import_clear_progress(job);
+        kw_import_clear_progress();
         kw_report_progress(skips_offline(job)
                                ? "Warning: replica %s is offline, so it may lack the imported data."
                                : "Replica %s is offline, so it may lack the imported data. Start it, or remove it with "

@@ -1,0 +1,155 @@
+/* Prints the progress and the outcome of a job. On a terminal, the progress is one line that refreshes. */
+#include <stdio.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "cli/import/job.h"
+#include "cli/lib/format.h"
+#include "cli/lib/report.h"
+
+enum { TERMINAL_MS = 200, LOG_MS = 5000, STATUS_MS = 2000, ESTIMATE_MS = 1000, REJECTED_SHOWN = 20 };
+
+/* The sums over all sources. */
+struct totals {
+    enum kw_import_phase phase; /* of the slowest source */
+    unsigned long long keys, seen, queued, lag_bytes;
+};
+
+static struct totals sum(const struct kw_import_job *job) {
+    struct totals all = {.phase = KW_IMPORT_COMPARED};
+    for (unsigned i = 0; i < job->count; i++) {
+        if (job->sources[i].phase < all.phase) all.phase = job->sources[i].phase;
+    }
+    for (const struct kw_import *one = job->sources; one < job->sources + job->count; one++) {
+        all.keys += one->keys;
+        all.seen += one->phase > all.phase || one->seen > one->keys ? one->keys : one->seen;
+        all.queued += one->changed.table.count;
+        all.lag_bytes += one->end_offset > one->offset ? one->end_offset - one->offset : 0;
+    }
+    return all;
+}
+
+static void print_counts(struct kw_import_job *job) {
+    struct kw_import_progress *progress = &job->progress;
+    struct totals all = sum(job);
+    char lag[KW_CLI_AMOUNT_SIZE];
+    bool copies = job->options->inspect == NULL;
+    const char *label = kw_import_phase_sweeps(all.phase) ? "Checking for deleted keys"
+                        : all.phase == KW_IMPORT_COMPARE  ? "Verifying"
+                        : copies                          ? "Copying"
+                                                          : "Reading";
+    if (all.phase != progress->phase || progress->phase_ms == 0 || all.seen < progress->phase_seen) {
+        progress->phase = all.phase;
+        progress->phase_ms = kw_clock_ms();
+        progress->phase_seen = all.seen;
+    }
+    unsigned long long took_ms = kw_clock_ms() - progress->phase_ms, seen = all.seen - progress->phase_seen;
+    if (!kw_import_phase_scans(all.phase))
+        (void)printf("Replicating changes: %llu key%s", all.keys, KW_CLI_PLURAL(all.keys));
+    else
+        (void)printf("%s: %llu of %llu key%s", label, all.seen, all.keys, KW_CLI_PLURAL(all.keys));
+    if (copies) (void)printf(", %llu queued, lag %s", all.queued, kw_cli_amount_bytes(lag, all.lag_bytes));
+    if (kw_import_phase_scans(all.phase) && took_ms >= ESTIMATE_MS && seen > 0 && all.keys > all.seen)
+        (void)printf(" (%llu per second, about %llus left)", seen * 1000 / took_ms,
+                     took_ms * (all.keys - all.seen) / seen / 1000 + 1);
+}
+
+void kw_import_show_progress(struct kw_import_job *job) {
+    struct kw_import_progress *progress = &job->progress;
+    uint64_t now_ms = kw_clock_ms();
+    bool terminal = isatty(STDOUT_FILENO) == 1;
+    bool has_status = progress->status[0] != '\0' && now_ms - progress->status_ms < STATUS_MS;
+    bool is_due = now_ms - progress->reported_ms >= (terminal ? TERMINAL_MS : LOG_MS);
+    if (kw_cli.json || (!is_due && (!has_status || progress->showed_status))) return;
+    if (terminal && job->is_prompting && job->request.action == KW_IMPORT_NO_ACTION && !has_status) {
+        kw_import_clear_progress();
+        progress->reported_ms = now_ms;
+        return;
+    }
+    progress->reported_ms = now_ms;
+    progress->showed_status = has_status;
+    if (!terminal || !has_status) print_counts(job); /* together, they would not fit on a terminal's line */
+    if (has_status) (void)printf("%s%s", terminal ? "" : ". ", progress->status);
+    (void)fputs(terminal ? "\033[K\r" : "\n", stdout);
+    (void)fflush(stdout);
+}
+
+void kw_import_show_status(struct kw_import_job *job, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    (void)vsnprintf(job->progress.status, sizeof(job->progress.status), fmt, args);
+    va_end(args);
+    job->progress.status_ms = kw_clock_ms();
+    kw_import_show_progress(job);
+}
+
+void kw_import_clear_progress(void) {
+    if (!kw_cli.json && isatty(STDOUT_FILENO) == 1) (void)fputs("\033[K", stdout);
+    (void)fflush(stdout);
+}
+
+/* ---- The outcome, also for the command that has requested the cutover */
+
+static void report_keys(const struct kw_import *import) {
+    const char *noun = import->job->options->noun;
+    char shown[KW_IMPORT_SHOWN];
+    size_t rejected = import->rejected.table.count;
+    const struct kw_import_key *key = import->rejected.first;
+    for (unsigned i = 0; key != NULL && i < REJECTED_SHOWN; i++, key = key->next)
+        kw_report_key_error("Cannot copy key %s: %s", kw_import_key_format(key, shown), key->reason);
+    if (rejected > 0)
+        kw_report_error("The %s lacks %zu key%s of %s. Change or delete each of them on the source, or use a server "
+                        "version that supports it. Then run the same command again.",
+                        noun, rejected, KW_CLI_PLURAL(rejected), import->address);
+}
+
+static json_t *databases_json(const struct kw_import_job *job) {
+    json_t *databases = json_array();
+    for (int database = 0; database < KW_DATABASES_MAX; database++) {
+        if (job->claimed >> database & 1) json_array_append_new(databases, json_integer(database));
+    }
+    return databases;
+}
+
+static void print_databases(const struct kw_import_job *job) {
+    const char *separator = job->claimed & (job->claimed - 1) ? " in databases " : " in database ";
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        if ((job->claimed >> database & 1) == 0) continue;
+        (void)printf("%s%u", separator, database);
+        separator = ", ";
+    }
+}
+
+static int report(const struct kw_import_job *job, bool json) {
+    unsigned long long keys = job->keys, copied = 0, rejected = 0;
+    const struct kw_import_options *options = job->options;
+    if (kw_import_failed(job)) kw_report_error("%s", job->error);
+    for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        report_keys(import);
+        copied += import->copied;
+        rejected += import->rejected.table.count;
+    }
+    bool failed = kw_import_failed(job) || rejected > 0, complete = job->complete && !failed;
+    if (json) {
+        kw_cli_json_print(json_pack("{sI so sI sI sb sb}", "keys", keys, "databases", databases_json(job), "copied",
+                                    copied, "refused", rejected, "complete", complete, "switched", job->switched));
+    } else if (job->switched || complete) {
+        (void)printf("All keys have been copied: %llu", keys);
+        print_databases(job);
+        if (job->switched)
+            (void)printf(". Point your clients at %s%s.\n", options->target_is_proxy ? "a proxy, such as " : "",
+                         options->target);
+        else
+            (void)puts(". Until your clients move, run the same command again to copy later changes, or add --switch "
+                       "to cut over.");
+    } else if (!failed) {
+        (void)printf("The %s is incomplete. Run the same command again to resume.\n", options->noun);
+    }
+    if (!json) kw_import_switch_report(job);
+    return complete ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+int kw_import_job_report(struct kw_import_job *job) {
+    if (job->request.action == KW_IMPORT_SWITCH) kw_import_respond(job, report);
+    return report(job, kw_cli.json);
+}
