@@ -79,15 +79,12 @@ static void load_writers(struct kw_import_writers *writers, char *line) {
 
 static void load_checkpoint(struct kw_import_job *job, FILE *file) {
     struct kw_import *import = NULL;
-    char *line = NULL, *rest;
+    char *line = NULL;
     size_t size = 0;
     bool whole = false;
     for (ssize_t len; !whole && (len = getline(&line, &size, file)) > 0;) {
         if (kw_starts_with(line, (size_t)len, "target ")) {
-            job->history = strtoull(line + strlen("target "), &rest, 10);
-            job->evicted = strtoull(rest, &rest, 10);
-            job->mapping = strtoull(rest, &rest, 10);
-            job->filled = (unsigned)strtoul(rest, NULL, 10);
+            (void)sscanf(line, "target %llu %llu %llu %u", &job->history, &job->evicted, &job->mapping, &job->filled);
         } else if (kw_starts_with(line, (size_t)len, "writers ")) {
             load_writers(&job->old_writers, line);
         } else if (kw_starts_with(line, (size_t)len, "source ")) {

@@ -77,15 +77,11 @@ bool kw_import_is_transient(const char *error) {
 }
 
 static const char *explain_write_error(const char *error) {
-    static const struct {
-        const char *command, *reason;
-    } features[] = {
-        {"HPEXPIREAT", "it has hash field TTLs, which the destination's server version does not support"},
-        {"XNACK", "it has entries released with XNACK, which the destination's server version does not support"},
-    };
-    for (size_t i = 0; strstr(error, "unknown command") != NULL && i < KW_ARRAY_LEN(features); i++) {
-        if (strcasestr(error, features[i].command) != NULL) return features[i].reason;
-    }
+    if (strstr(error, "unknown command") == NULL) return error;
+    if (strcasestr(error, "HPEXPIREAT") != NULL)
+        return "it has hash field TTLs, which the destination's server version does not support";
+    if (strcasestr(error, "XNACK") != NULL)
+        return "it has entries released with XNACK, which the destination's server version does not support";
     return error;
 }
 

@@ -44,26 +44,20 @@ bool kw_import_has_locks(struct kw_import_job *job) {
     return found;
 }
 
-/* Marks the slots that the source at `index` serves. Returns false if it does not respond, or is migrating some. */
-static bool mark_slots(const struct kw_import_job *job, unsigned index, bool served[KW_SLOT_COUNT]) {
-    struct kw_topo_view *view = NULL;
-    redisReply *reply = kw_cli_link_command(job->sources[index].source, "CLUSTER NODES");
-    const char *text = kw_redis_string(reply);
-    bool good = kw_topo_view_parse(&view, text, strlen(text), "127.0.0.1") == 0;
-    for (unsigned slot = 0; good && slot < KW_SLOT_COUNT; slot++) {
-        served[slot] |= kw_topo_view_self_serves(view, slot);
-    }
-    /* "[slot->-node]" shows that keys are leaving, possibly for a node that is not a source. */
-    good = good && strstr(text, "->-") == NULL;
-    kw_topo_view_free(view);
-    freeReplyObject(reply);
-    return good;
-}
-
 bool kw_import_check_slots(struct kw_import_job *job) {
     bool served[KW_SLOT_COUNT] = {0}, good = true;
     if (job->owners == NULL) return true;
-    for (unsigned i = 0; good && i < job->count; i++) good = mark_slots(job, i, served);
+    for (unsigned i = 0; good && i < job->count; i++) {
+        struct kw_topo_view *view = NULL;
+        redisReply *reply = kw_cli_link_command(job->sources[i].source, "CLUSTER NODES");
+        const char *text = kw_redis_string(reply);
+        /* "[slot->-node]" shows that keys are leaving, possibly for a node that is not a source. */
+        good = kw_topo_view_parse(&view, text, strlen(text), "127.0.0.1") == 0 && strstr(text, "->-") == NULL;
+        for (unsigned slot = 0; good && slot < KW_SLOT_COUNT; slot++)
+            served[slot] |= kw_topo_view_self_serves(view, slot);
+        kw_topo_view_free(view);
+        freeReplyObject(reply);
+    }
     if (good && memchr(served, false, sizeof(served)) == NULL) return true;
     return kw_import_fail(job,
                           "The %s stopped because the cluster has failed over or is migrating slots. Run the same "
@@ -83,16 +77,13 @@ static bool copy_last_changes(struct kw_import_job *job, uint64_t deadline_ms) {
                                   import->address);
     }
     job->deadline_ms = deadline_ms;
-    for (bool first = true; !done && (first || kw_clock_ms() < deadline_ms); first = false) {
+    do {
         kw_import_queue_postponed(job);
         for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
         done = true;
         for (unsigned i = 0; i < job->count; i++)
             done = done && job->sources[i].changed.first == NULL && job->sources[i].postponed.first == NULL;
-        if (kw_import_failed(job) || job->needs_rescan || job->needs_mapping || job->in_doubt ||
-            kw_cli_screen_interrupted())
-            break;
-    }
+    } while (!done && !job->needs_mapping && kw_import_may_continue(job));
     job->deadline_ms = 0;
     for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].rejected.first == NULL;
     return done && !kw_import_failed(job) && !job->needs_rescan && !job->needs_mapping;
@@ -213,7 +204,6 @@ static void report_postponed(const struct kw_import_job *job) {
 
 bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job)) {
     KW_ASSERT(job->started && !job->switched);
-    char error[128];
     unsigned paused = 0;
     for (unsigned i = 0; i < job->count; i++) {
         if (!read_settings(&job->sources[i])) return false;
@@ -221,8 +211,7 @@ bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_
     uint64_t begun_ms = kw_clock_ms();
     while (paused < job->count && pause_writes(&job->sources[paused])) paused++;
     bool good = paused == job->count && make_read_only(job, check, begun_ms + SWITCH_MS);
-    while (paused > 0)
-        (void)kw_cli_link_succeeds(job->sources[--paused].source, error, sizeof(error), "CLIENT UNPAUSE");
+    while (paused > 0) freeReplyObject(kw_cli_link_command(job->sources[--paused].source, "CLIENT UNPAUSE"));
     job->paused_ms = kw_clock_ms() - begun_ms;
     if (!good && !kw_import_failed(job)) report_postponed(job);
     return good;

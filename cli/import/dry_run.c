@@ -27,9 +27,7 @@ static struct {
     struct list large, problems;
 } found;
 
-static void list_add(struct list *list, const char *fmt, ...) KW_PRINTF(2, 3);
-
-static void list_add(struct list *list, const char *fmt, ...) {
+KW_PRINTF(2, 3) static void list_add(struct list *list, const char *fmt, ...) {
     va_list args;
     if (list->count++ >= SHOWN) return;
     va_start(args, fmt);

@@ -309,10 +309,8 @@ bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last) {
 
 static void add_source(struct kw_import_job *job, const char *address) {
     struct kw_import *import = &job->sources[job->count++];
-    import->job = job;
-    import->selected = KW_IMPORT_UNKNOWN;
+    *import = (struct kw_import){.job = job, .selected = KW_IMPORT_UNKNOWN, .cursor = "0"};
     (void)snprintf(import->address, sizeof(import->address), "%s", address);
-    (void)snprintf(import->cursor, sizeof(import->cursor), "0");
 }
 
 static void add_primaries(struct kw_import_job *job, const struct kw_topology *topology) {

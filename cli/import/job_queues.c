@@ -1,10 +1,7 @@
 /*
  * Finds the job queues in the sources, and has Keyway learn them before their keys arrive. Learning a queue later would
- * copy its keys once more. An import works without the families,
- * so a refusal is only reported.
+ * copy its keys once more. An import works without the families, so a refusal is only reported.
  */
-#include "cluster/family_learning/queue_libraries.h"
-
 #include <stdio.h>
 #include <string.h>
 

@@ -98,14 +98,6 @@ static bool create_backlog(struct kw_import *import) {
 
 /* ---- Connecting */
 
-/* Returns true for "CONTINUE". Stores the new replication ID that follows it after a failover. */
-static bool parse_psync_reply(struct kw_import *import, const redisReply *reply) {
-    const char *text = kw_redis_string(reply);
-    if (strncmp(text, "CONTINUE", 8) != 0) return false;
-    if (strlen(text) == 9 + KW_IMPORT_REPLID) memcpy(import->replid, text + 9, sizeof(import->replid));
-    return true;
-}
-
 /*
  * The stream names its database only when that changes, and no command can be replayed until it does. Publishing in two
  * databases makes it do so without writing a key.
@@ -122,8 +114,11 @@ static void reveal_database(struct kw_import *import, redisContext *link) {
 static bool start_psync(struct kw_import *import, redisContext *link) {
     if (import->selected == KW_IMPORT_UNKNOWN) reveal_database(import, link);
     redisReply *reply = kw_cli_link_command(link, "PSYNC %s %llu", import->replid, import->offset + 1);
-    bool good = parse_psync_reply(import, reply);
-    if (!good && kw_redis_is(reply, REDIS_REPLY_ERROR))
+    const char *text = kw_redis_string(reply);
+    bool good = strncmp(text, "CONTINUE", 8) == 0;
+    /* After a failover, the new replication ID follows. */
+    if (good && strlen(text) == 9 + KW_IMPORT_REPLID) memcpy(import->replid, text + 9, sizeof(import->replid));
+    if (kw_redis_is(reply, REDIS_REPLY_ERROR))
         kw_import_fail(import->job,
                        "Cannot replicate from %s (%s). The %s requires permission to run PSYNC and REPLCONF there.",
                        import->address, reply->str, import->job->options->noun);
