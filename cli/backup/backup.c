@@ -39,15 +39,8 @@ static bool save_metadata(struct kw_cli_context *cli, const struct kw_archive *a
     cli->meta->limit_ms = KW_BACKUP_REPLY_MS;
     const redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
     cli->meta->limit_ms = limit_ms;
-    if (!kw_cli_meta_succeeded(cli, image)) return false;
-    int err = kw_file_replace(archive->dir_fd, KW_ARCHIVE_METADATA, image->str, image->len,
-                              &(struct kw_file_options){.suffix = ".new", .mode = 0600});
-    if (err != 0) kw_report_error("Cannot write to '%s': %s.", archive->path, strerror(errno));
-    return err == 0;
-}
-
-static bool start_download(struct kw_backup_shards *shards, void *ctx) {
-    return kw_download_start(((struct backup *)ctx)->download, shards);
+    return kw_cli_meta_succeeded(cli, image) &&
+           kw_archive_write_file(archive, KW_ARCHIVE_METADATA, image->str, image->len);
 }
 
 /* The key families determine the stored key names, so the metadata must have those that the forks have seen. */
@@ -59,7 +52,7 @@ static bool attempt(struct kw_backup_shards *shards, void *ctx) {
     const char *families = check_not_restoring(cli) ? kw_backup_read_record(cli, "families", KW_FAMILIES_ROW) : NULL;
     if (families == NULL) return false;
     char *before = kw_strdup(families);
-    if (kw_backup_shards_open(shards)) backup->download = kw_download_new(shards);
+    if (kw_backup_shards_open(shards)) backup->pause.ctx = backup->download = kw_download_new(shards);
     bool good = backup->download != NULL && kw_backup_pause_and_fork(shards, &backup->pause) &&
                 save_metadata(cli, &backup->archive);
     const char *after = good ? kw_backup_read_record(cli, "families", KW_FAMILIES_ROW) : NULL;
@@ -94,15 +87,10 @@ static bool describe_shards(struct kw_backup_shards *shards, struct kw_archive *
 }
 
 static void print_result(const struct kw_cli_context *cli, const struct kw_archive *archive, const char *result) {
-    struct kw_str text = {0};
-    if (cli->json) {
+    if (cli->json)
         kw_cli_json_print(kw_archive_summary(archive));
-        return;
-    }
-    kw_str_printf(&text, "The backup in '%s' is %s: ", archive->path, result);
-    kw_archive_describe(archive, &text);
-    kw_str_append_text(&text, ".\n");
-    kw_cli_output(&text);
+    else
+        kw_report_progress("The backup in '%s' is %s: %s.", archive->path, result, kw_archive_describe(archive));
 }
 
 static bool looks_like_address(const char *word) {
@@ -134,7 +122,7 @@ static int run_backup(struct kw_cli_context *cli) {
     struct kw_backup_shards shards = {.cli = cli, .timeout_s = timeout_s};
     struct backup backup = {.archive = KW_ARCHIVE_INIT(cli->args[0])};
     struct kw_archive *archive = &backup.archive;
-    backup.pause = (struct kw_backup_pause){.between_transactions = true, .fork = start_download, .ctx = &backup};
+    backup.pause = (struct kw_backup_pause){.between_transactions = true, .fork = kw_download_start};
     bool good = kw_archive_create(archive) && kw_backup_retry(&shards, attempt, &backup) &&
                 describe_settings(cli, archive->manifest) && describe_shards(&shards, archive);
     if (good)

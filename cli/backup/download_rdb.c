@@ -101,7 +101,8 @@ static bool receive_line(struct transfer *transfer, const char **line) {
     return true;
 }
 
-bool kw_download_start(struct kw_download *download, struct kw_backup_shards *shards) {
+bool kw_download_start(struct kw_backup_shards *shards, void *ctx) {
+    struct kw_download *download = ctx;
     for (size_t i = 0; i < download->count; i++) {
         redisContext *link = download->transfers[i].node.link;
         (void)redisAppendCommand(link, "PSYNC ? -1");

@@ -12,7 +12,7 @@ struct kw_download *kw_download_new(struct kw_backup_shards *shards);
 void kw_download_free(struct kw_download *download); /* NULL is allowed; cancels the transfers */
 
 /* Requests the files, and returns once every primary has forked. The primaries must have no child process. */
-bool kw_download_start(struct kw_download *download, struct kw_backup_shards *shards);
+bool kw_download_start(struct kw_backup_shards *shards, void *ctx); /* `ctx` is the download */
 
 /* Writes each file into the directory under its kw_archive_shard_file name, and syncs it to disk. */
 bool kw_download_finish(struct kw_download *download, int dir_fd);

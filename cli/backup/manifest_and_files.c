@@ -19,7 +19,7 @@
 #include "base/file.h"
 #include "base/random.h"
 #include "base/version.h"
-#include "cli/backup/restore_keys.h"
+#include "cli/backup/restore_sender.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/numbered_databases.h"
@@ -67,10 +67,6 @@ static uint64_t total_of(const struct kw_archive *archive, const char *name) {
     uint64_t total = 0;
     for (size_t i = 0; i < shard_count(archive); i++) total += number_of(shard_at(archive, i), name);
     return total;
-}
-
-uint64_t kw_archive_memory_bytes(const struct kw_archive *archive) {
-    return total_of(archive, "memory_bytes");
 }
 
 static struct kw_slot_set slots_of(const json_t *shard) {
@@ -207,7 +203,8 @@ static bool count_entry(void *ctx, struct kw_rdb *rdb) {
 }
 
 static bool read_contents(struct kw_archive *archive) {
-    archive->contents = (struct kw_archive_contents){.bytes = total_of(archive, "bytes")};
+    archive->contents = (struct kw_archive_contents){.bytes = total_of(archive, "bytes"),
+                                                     .memory_bytes = total_of(archive, "memory_bytes")};
     return kw_archive_read(archive, "Checking the contents", count_entry, &archive->contents);
 }
 
@@ -218,13 +215,15 @@ json_t *kw_archive_summary(const struct kw_archive *archive) {
                      kw_json_uint(archive->contents.bytes));
 }
 
-void kw_archive_describe(const struct kw_archive *archive, struct kw_str *out) {
+const char *kw_archive_describe(const struct kw_archive *archive) {
+    static char text[192];
     char size[KW_CLI_AMOUNT_SIZE];
     unsigned long long keys = archive->contents.keys;
     size_t shards = shard_count(archive);
-    kw_str_printf(out, "%llu key%s from %zu shard%s, %s, taken at %s", keys, KW_CLI_PLURAL(keys), shards,
-                  KW_CLI_PLURAL(shards), kw_cli_amount_bytes(size, archive->contents.bytes),
-                  kw_archive_text(archive->manifest, "created"));
+    (void)snprintf(text, sizeof(text), "%llu key%s from %zu shard%s, %s, taken at %s", keys, KW_CLI_PLURAL(keys),
+                   shards, KW_CLI_PLURAL(shards), kw_cli_amount_bytes(size, archive->contents.bytes),
+                   kw_archive_text(archive->manifest, "created"));
+    return text;
 }
 
 /* ---- Reading */
@@ -271,6 +270,11 @@ bool kw_archive_verify(struct kw_archive *archive) {
 static bool fail_to_write(const struct kw_archive *archive) {
     kw_report_error("Cannot write to '%s': %s.", archive->path, strerror(errno));
     return false;
+}
+
+bool kw_archive_write_file(const struct kw_archive *archive, const char *name, const char *bytes, size_t len) {
+    const struct kw_file_options options = {.suffix = ".new", .mode = 0600};
+    return kw_file_replace(archive->dir_fd, name, bytes, len, &options) == 0 || fail_to_write(archive);
 }
 
 static bool has_file(const struct kw_archive *archive, const char *name) {
@@ -366,10 +370,9 @@ bool kw_archive_commit(struct kw_archive *archive) {
     kw_cli_json_add(archive->manifest, "{ss}", "sha256", sha256);
     kw_json_append(&text, json_incref(archive->manifest));
     kw_str_append_text(&text, "\n");
-    int err = kw_file_replace(archive->dir_fd, MANIFEST, text.data, text.len,
-                              &(struct kw_file_options){.suffix = ".new", .mode = 0600});
+    bool written = kw_archive_write_file(archive, MANIFEST, text.data, text.len);
     kw_str_deinit(&text);
-    if (err != 0) return fail_to_write(archive);
+    if (!written) return false;
     (void)unlinkat(archive->dir_fd, MARKER, 0);
     (void)kw_file_sync_parent(archive->path);
     /* Last, so that a type which only a later version can restore does not cost the user the backup. */

@@ -18,7 +18,7 @@ extern const struct kw_archive_setting {
 
 /* What the RDB files contain, without the keys that kw_archive_read skips. */
 struct kw_archive_contents {
-    uint64_t bytes; /* of the RDB files */
+    uint64_t bytes, memory_bytes; /* of the RDB files, and of their data on the nodes */
     uint64_t keys;
     uint64_t largest_bytes;               /* the longest argument that a restore sends, or string that it builds */
     const struct kw_rdb_type *types[256]; /* by code; NULL if unused */
@@ -49,6 +49,7 @@ struct kw_archive_name {
 bool kw_archive_check_directory(const char *path);
 /* Creates the directory, or takes over one that is empty or has an incomplete backup. Starts a new manifest. */
 bool kw_archive_create(struct kw_archive *archive);
+bool kw_archive_write_file(const struct kw_archive *archive, const char *name, const char *bytes, size_t len);
 /* Adds the next shard to the manifest. `memory_bytes` is the memory that its data uses on the node. */
 void kw_archive_add_shard(struct kw_archive *archive, const char *address, const struct kw_slot_set *slots,
                           uint64_t memory_bytes);
@@ -62,7 +63,6 @@ bool kw_archive_open(struct kw_archive *archive);
 /* Checks every file against its checksum, and parses the RDB files. Returns false after reporting an error. */
 bool kw_archive_verify(struct kw_archive *archive);
 
-uint64_t kw_archive_memory_bytes(const struct kw_archive *archive); /* the total of all shards */
 /* Returns a text member of `object`, or "". The result is borrowed. */
 const char *kw_archive_text(const json_t *object, const char *name);
 
@@ -79,8 +79,8 @@ bool kw_archive_read(const struct kw_archive *archive, const char *step, bool (*
 
 /* Returns an object that describes a verified backup. */
 json_t *kw_archive_summary(const struct kw_archive *archive);
-/* Appends a description such as "12 keys from 3 shards, 1.5 MB, taken at 2026-01-31T03:00:00Z". */
-void kw_archive_describe(const struct kw_archive *archive, struct kw_str *out);
+/* Returns a static text such as "12 keys from 3 shards, 1.5 MB, taken at 2026-01-31T03:00:00Z". */
+const char *kw_archive_describe(const struct kw_archive *archive);
 
 /* ---- Progress */
 

@@ -41,9 +41,7 @@ bool kw_backup_accepts(struct kw_backup_shards *shards, const char *error);
 bool kw_backup_retry(struct kw_backup_shards *shards, bool (*attempt)(struct kw_backup_shards *shards, void *ctx),
                      void *ctx);
 
-/*
- * ---- These return false after reporting an error or calling kw_backup_postpone.
- */
+/* ---- These return false after reporting an error or calling kw_backup_postpone. */
 
 /* Connects to the current primaries, and reads their slots. Requires a cluster without operations in progress. */
 bool kw_backup_shards_open(struct kw_backup_shards *shards);

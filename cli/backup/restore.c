@@ -22,7 +22,7 @@
 #include "base/resp/command_writer.h"
 #include "cli/backup/manifest_and_files.h"
 #include "cli/backup/primaries.h"
-#include "cli/backup/restore_keys.h"
+#include "cli/backup/restore_sender.h"
 #include "cli/connect/link.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
@@ -155,12 +155,6 @@ static bool check_limits(struct kw_backup_shards *shards, uint64_t largest_bytes
     return true;
 }
 
-/* Requires that the settings, server versions and limits of the cluster suit the backup. */
-static bool check_compatible(struct kw_backup_shards *shards, const struct kw_archive *archive) {
-    return check_fixed_settings(shards->cli, archive) && check_types(shards, &archive->contents) &&
-           check_limits(shards, archive->contents.largest_bytes);
-}
-
 /* Requires that the 'maxmemory' limits of the primaries add up to at least the memory that the data used. */
 static bool check_capacity(struct kw_backup_shards *shards, const struct kw_archive *archive) {
     char needed[KW_CLI_AMOUNT_SIZE], available[KW_CLI_AMOUNT_SIZE];
@@ -171,10 +165,10 @@ static bool check_capacity(struct kw_backup_shards *shards, const struct kw_arch
         if (limit == 0) return true;
         total_bytes += (uint64_t)limit;
     }
-    if (total_bytes >= kw_archive_memory_bytes(archive)) return true;
+    if (total_bytes >= archive->contents.memory_bytes) return true;
     kw_report_error("The data used %s of memory, but 'maxmemory' allows only %s on all primaries together. " UNCHANGED
                     " Raise 'maxmemory' or add shards. To try anyway, pass --force.",
-                    kw_cli_amount_bytes(needed, kw_archive_memory_bytes(archive)),
+                    kw_cli_amount_bytes(needed, archive->contents.memory_bytes),
                     kw_cli_amount_bytes(available, total_bytes));
     return false;
 }
@@ -218,7 +212,8 @@ static bool check(struct restore *restore) {
     struct kw_backup_shards *shards = &restore->shards;
     struct kw_archive *archive = &restore->archive;
     return kw_archive_open(archive) && kw_backup_retry(shards, open_target, restore) && kw_archive_verify(archive) &&
-           kw_backup_retry(shards, open_target, restore) && check_compatible(shards, archive) &&
+           kw_backup_retry(shards, open_target, restore) && check_fixed_settings(shards->cli, archive) &&
+           check_types(shards, &archive->contents) && check_limits(shards, archive->contents.largest_bytes) &&
            (shards->cli->force || check_capacity(shards, archive));
 }
 
@@ -434,13 +429,6 @@ static bool check_loaded(struct restore *restore) {
     return true;
 }
 
-static void free_destinations(struct restore *restore) {
-    for (size_t i = 0; restore->destinations != NULL && i < restore->shards.count; i++)
-        kw_sender_deinit(&restore->destinations[i].sender);
-    kw_free(restore->destinations);
-    restore->destinations = NULL;
-}
-
 /* The commands after a rejected one have run, and none are kept. So each attempt starts over, on new connections. */
 static bool load_data(struct kw_backup_shards *shards, void *ctx) {
     struct restore *restore = ctx;
@@ -448,7 +436,10 @@ static bool load_data(struct kw_backup_shards *shards, void *ctx) {
     bool good = kw_backup_shards_open(shards) && prepare_shards(restore) &&
                 kw_archive_read(&restore->archive, "Restoring", load_entry, restore) && finish_loading(restore) &&
                 check_loaded(restore);
-    free_destinations(restore);
+    for (size_t i = 0; restore->destinations != NULL && i < shards->count; i++)
+        kw_sender_deinit(&restore->destinations[i].sender);
+    kw_free(restore->destinations);
+    restore->destinations = NULL;
     return good;
 }
 
@@ -507,13 +498,11 @@ static void print_result(const struct restore *restore) {
 }
 
 static int run(struct kw_cli_context *cli) {
-    struct kw_str description = {0};
     struct restore restore = {.archive = KW_ARCHIVE_INIT(cli->args[0]),
                               .shards = {.cli = cli, .timeout_s = request.timeout_s}};
     bool good = check(&restore);
     if (good) {
-        kw_archive_describe(&restore.archive, &description);
-        kw_report_progress("Verified the backup: %s.", description.data);
+        kw_report_progress("Verified the backup: %s.", kw_archive_describe(&restore.archive));
         good = !kw_cli_change("replace the keys, functions, users and settings with those of the backup") ||
                replace_everything(&restore);
     }
@@ -522,7 +511,6 @@ static int run(struct kw_cli_context *cli) {
     kw_archive_close(&restore.archive);
     kw_namespace_set_families(&kw_families_none);
     kw_families_free(restore.families);
-    kw_str_deinit(&description);
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 

@@ -3,7 +3,7 @@
  * decodes a payload, and is failed over if that takes seconds. Large strings, lists, sets, hashes and sorted sets are
  * therefore built with many short commands instead.
  */
-#include "cli/backup/restore_keys.h"
+#include "cli/backup/restore_sender.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -7,6 +7,7 @@
 
 #include "base/arg.h"
 #include "cli/backup/primaries.h"
+#include "cli/backup/rdb_parser.h"
 
 /* Set `shards` and `node`, and leave the rest zero. */
 struct kw_sender {
@@ -33,3 +34,8 @@ void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key);
  * they do not, or after an error.
  */
 bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms);
+
+/* Sends the current key of `rdb`, and replaces any key of that name. Errors are recorded in `rdb` or `sender`. */
+void kw_load_key(struct kw_rdb *rdb, struct kw_sender *sender);
+/* Returns the 'proto-max-bulk-len' that the node needs for this key. Both are in restore_keys.c. */
+uint64_t kw_load_largest_bytes(const struct kw_rdb_entry *entry);

@@ -10,7 +10,7 @@
 
 #include "base/base.h"
 #include "base/resp/request_parser.h"
-#include "cli/backup/restore_keys.h"
+#include "cli/backup/restore_sender.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 void __wrap_kw_sender_write(void *ctx, const void *bytes, size_t len);
