@@ -24,8 +24,6 @@
 #define DEFAULT_META  "127.0.0.1:7380"
 #define DEFAULT_PROXY "127.0.0.1:7379"
 
-static const char *const local_dirs[] = {".keyway/local", ".keyway"};
-
 int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]) {
     if (kw_file_read_text(AT_FDCWD, path, secret, KW_CLI_SECRET_MAX) < 0) {
         kw_report_error("Cannot read the secret file '%s': %s.", path, strerror(errno));
@@ -44,19 +42,15 @@ const char *kw_cli_address_format(char out[KW_CLI_ADDRESS_SIZE], const char *hos
 
 /* ---- Selection */
 
-static bool local_load(struct kw_cli_local_state *state, const char *dir) {
-    return realpath(dir, state->dir) != NULL && kw_cli_local_state_load(state) == 0;
+static struct kw_cli_local_state local;
+
+static bool local_load(const char *dir) {
+    return realpath(dir, local.dir) != NULL && kw_cli_local_state_load(&local) == 0;
 }
 
 /* Returns the directory of a local cluster under the current directory, or NULL. */
 static const char *local_find(void) {
-    struct kw_cli_local_state *state = kw_calloc(1, sizeof(*state));
-    const char *dir = NULL;
-    for (size_t i = 0; i < KW_ARRAY_LEN(local_dirs) && dir == NULL; i++) {
-        if (local_load(state, local_dirs[i])) dir = local_dirs[i];
-    }
-    kw_free(state);
-    return dir;
+    return local_load(".keyway/local") ? ".keyway/local" : local_load(".keyway") ? ".keyway" : NULL;
 }
 
 /* Uses the addresses of a source, unless an earlier source had any. */
@@ -112,27 +106,22 @@ static void addresses_parse(struct kw_seed **seeds, unsigned *count, const char 
     *count = (unsigned)parsed;
 }
 
-static struct kw_seed loopback(uint16_t port) {
-    return (struct kw_seed){"127.0.0.1", port};
-}
-
-static int use_local_cluster(struct kw_cli_target *target, struct kw_cli_local_state *state,
-                             const struct kw_cli_target_options *options) {
-    if (!local_load(state, options->dir)) {
+static int use_local_cluster(struct kw_cli_target *target, const struct kw_cli_target_options *options) {
+    if (!local_load(options->dir)) {
         kw_report_error("There is no local cluster in %s.", options->dir);
         return KW_EUNKNOWN;
     }
-    (void)snprintf(target->origin, sizeof(target->origin), "the local cluster in %s", state->dir);
+    (void)snprintf(target->origin, sizeof(target->origin), "the local cluster in %s", local.dir);
     if (target->proxy_count == 0) {
         target->proxies = kw_malloc(sizeof(*target->proxies));
-        target->proxies[target->proxy_count++] = loopback(state->proxy_port);
+        target->proxies[target->proxy_count++] = (struct kw_seed){"127.0.0.1", local.proxy_port};
     }
-    if (state->meta_count == 0) return 0;
-    target->nodes = kw_calloc(state->meta_count, sizeof(*target->nodes));
-    for (unsigned i = 0; i < state->meta_count; i++)
-        target->nodes[target->node_count++] = loopback(state->metas[i].port);
+    if (local.meta_count == 0) return 0;
+    target->nodes = kw_calloc(local.meta_count, sizeof(*target->nodes));
+    for (unsigned i = 0; i < local.meta_count; i++)
+        target->nodes[target->node_count++] = (struct kw_seed){"127.0.0.1", local.metas[i].port};
     if (options->secret_file != NULL) return 0;
-    return kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), target->secret);
+    return kw_cli_secret_read(kw_cli_local_path(&local, KW_CLI_LOCAL_SECRET), target->secret);
 }
 
 int kw_cli_target_resolve(struct kw_cli_target *target, const struct kw_cli_target_options *options) {
@@ -151,11 +140,7 @@ int kw_cli_target_resolve(struct kw_cli_target *target, const struct kw_cli_targ
     if (options->dir == NULL)
         addresses_parse(&target->nodes, &target->node_count, target->is_default ? DEFAULT_META : options->meta);
     addresses_parse(&target->proxies, &target->proxy_count, target->is_default ? DEFAULT_PROXY : options->proxies);
-    if (options->dir == NULL) return 0;
-    struct kw_cli_local_state *state = kw_calloc(1, sizeof(*state));
-    int rc = use_local_cluster(target, state, options);
-    kw_free(state);
-    return rc;
+    return options->dir != NULL ? use_local_cluster(target, options) : 0;
 }
 
 void kw_cli_target_deinit(struct kw_cli_target *target) {

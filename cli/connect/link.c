@@ -30,9 +30,9 @@ static void record_address(int fd) {
     if (getpeername(fd, (struct sockaddr *)&addresses[fd], &len) != 0) addresses[fd].ss_family = AF_UNSPEC;
 }
 
-struct sockaddr_storage kw_cli_link_address(const redisContext *link) {
+bool kw_cli_link_peer_host(const redisContext *link, char *host, size_t size) {
     KW_ASSERT((size_t)link->fd < address_count);
-    return addresses[link->fd];
+    return uv_ip_name((const struct sockaddr *)&addresses[link->fd], host, size) == 0;
 }
 
 void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms) {

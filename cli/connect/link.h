@@ -2,9 +2,7 @@
 #pragma once
 
 #include <hiredis/hiredis.h>
-#include <sys/socket.h>
 
-#include "base/tls/certificates.h"
 #include "cli/connect/credentials.h"
 #include "cli/connect/target.h"
 
@@ -29,8 +27,8 @@ redisReply *kw_cli_link_ask(const struct kw_cli_login *login, const char *addres
 /* Sets the timeout of each further command. */
 void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms);
 
-/* Returns the peer's address, whose family is 0 if it is unknown. */
-struct sockaddr_storage kw_cli_link_address(const redisContext *link);
+/* Writes the peer's numeric address. Returns false if it is unknown. */
+bool kw_cli_link_peer_host(const redisContext *link, char *host, size_t size);
 
 /*
  * Connects to the first of `count` proxies that accepts the login from credentials.h, and stores its address, or that

@@ -67,26 +67,26 @@ static unsigned connect_ms(const struct kw_cli_meta_link *link) {
 /* ---- Finding the metadata nodes through a proxy */
 
 /*
- * Connects to a metadata node that the proxy has named. Without a secret, the node must list that proxy, because an
+ * Tries a metadata node that the proxy has named. Without a secret, the node must list that proxy, because an
  * address such as 127.0.0.1:7380 can belong to another cluster on this host.
  */
-static redisContext *open_revealed(struct kw_cli_meta_link *link, const struct kw_seed *node, const char *proxy_id) {
+static bool is_usable(struct kw_cli_meta_link *link, const struct kw_seed *node, const char *proxy_id) {
     char error[256] = "no response", address[KW_CLI_ADDRESS_SIZE];
     struct kw_cli_login login = {.password = link->target.secret, .peer = KW_TLS_META};
     redisContext *context = kw_cli_link_open(&login, node->host, node->port, connect_ms(link), error, sizeof(error));
-    if (context != NULL && login.password[0] != '\0') return context;
-    redisReply *proxies = kw_cli_link_command(context, "KEYWAY PROXIES");
-    if (kw_redis_find_map(proxies, "id", proxy_id) == NULL) {
+    bool has_logged_in = context != NULL && login.password[0] != '\0';
+    redisReply *proxies = has_logged_in ? NULL : kw_cli_link_command(context, "KEYWAY PROXIES");
+    bool usable = has_logged_in || kw_redis_find_map(proxies, "id", proxy_id) != NULL;
+    if (!usable) {
         const char *why = proxies != NULL ? kw_redis_error(proxies, "it does not know this proxy") : error;
         if (strncmp(why, "NOAUTH", 6) == 0) why = "it requires a secret. Set " SECRET_SOURCES ".";
         if (strncmp(why, "WRONGPASS", 9) == 0) why = "it rejected the secret. Check " SECRET_SOURCES ".";
         (void)snprintf(link->direct_error, sizeof(link->direct_error), "Cannot use metadata node %.90s: %.255s",
                        kw_cli_address_format(address, node->host, node->port), why);
-        redisFree(context);
-        context = NULL;
     }
     freeReplyObject(proxies);
-    return context;
+    redisFree(context);
+    return usable;
 }
 
 /* Asks a proxy for the metadata nodes, once, and switches to the first that works. */
@@ -108,24 +108,21 @@ static bool search_direct(struct kw_cli_meta_link *link) {
                    "The proxy did not name any metadata node (%.200s). Pass --meta.",
                    kw_redis_error(info, "see INFO metadata"));
     int count = kw_seeds_parse(&nodes, addresses.data, why, sizeof(why));
-    redisContext *direct = NULL;
-    for (int i = 0; i < count && direct == NULL; i++) {
-        direct = open_revealed(link, &nodes[i], proxy_id);
-        if (direct != NULL) link->first = (unsigned)i;
-    }
-    if (direct != NULL) {
+    int first = 0;
+    while (first < count && !is_usable(link, &nodes[first], proxy_id)) first++;
+    if (first < count) {
+        link->first = (unsigned)first;
         set_route(link, false);
         kw_free(link->target.nodes);
         link->target.nodes = nodes;
         link->target.node_count = (unsigned)count;
         link->target.is_default = false;
-    } else if (count > 0) {
+    } else {
         kw_free(nodes);
     }
     kw_str_deinit(&addresses);
     freeReplyObject(info);
     freeReplyObject(config);
-    redisFree(direct);
     return !link->relayed;
 }
 

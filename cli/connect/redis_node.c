@@ -42,20 +42,13 @@ static const char *login_hint(const struct kw_cli_redis_node *node, char out[HIN
     return out;
 }
 
-static bool peer_read(struct kw_cli_redis_node *node) {
-    struct sockaddr_storage addr = kw_cli_link_address(node->link);
-    const void *raw = addr.ss_family == AF_INET6 ? (const void *)&((struct sockaddr_in6 *)&addr)->sin6_addr
-                                                 : (const void *)&((struct sockaddr_in *)&addr)->sin_addr;
-    return inet_ntop(addr.ss_family, raw, node->host, sizeof(node->host)) != NULL;
-}
-
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
                            const struct kw_cli_login *login, unsigned timeout_ms) {
     char error[256] = "the connection was closed", hint[HINT_SIZE];
     *node = (struct kw_cli_redis_node){.port = port, .login = *login};
     kw_cli_address_format(node->name, host, port);
     node->link = kw_cli_link_open(login, host, port, timeout_ms, error, sizeof(error));
-    if (node->link != NULL && peer_read(node)) return 0;
+    if (node->link != NULL && kw_cli_link_peer_host(node->link, node->host, sizeof(node->host))) return 0;
     bool denied = strstr(error, "WRONGPASS") != NULL;
     kw_report_error("Cannot connect to Redis node %s: %s%s%s", node->name, error, denied ? " Check " : "",
                     denied ? login_hint(node, hint) : "");
@@ -70,7 +63,7 @@ int kw_cli_redis_node_open_at(struct kw_cli_redis_node *node, const char *addres
     int count = kw_seeds_parse(&seeds, address, why, sizeof(why));
     if (count != 1) {
         kw_report_error("Invalid node address '%s': %s", address, count < 0 ? why : "expected exactly one HOST:PORT");
-        if (count > 0) kw_free(seeds);
+        kw_free(seeds);
         return KW_EINVALID;
     }
     int rc = kw_cli_redis_node_open(node, seeds->host, seeds->port, login, timeout_ms);
