@@ -250,13 +250,12 @@ static bool list_read(struct kw_cli_context *cli, struct kw_cli_table *table, st
     do {
         const redisReply *reply =
             kw_cli_meta_call(cli->meta, KW_CLI_META_PLAIN, "LOCK", "LIST", cursor, "COUNT", "1000", NULL);
-        const redisReply *rows = kw_redis_at(reply, 1);
         if (reply == NULL) return false;
-        for (size_t i = 0; i < kw_redis_len(rows); i++) {
+        KW_REDIS_FOREACH (row, kw_redis_at(reply, 1)) {
             if (cli->json)
-                list_row_json(out, rows->element[i]);
+                list_row_json(out, row);
             else
-                list_row(table, rows->element[i]);
+                list_row(table, row);
         }
         (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(reply, 0)));
     } while (cursor[0] != '\0' && strcmp(cursor, "0") != 0);
@@ -344,16 +343,12 @@ static bool release_owner(struct kw_cli_meta_link *link, const char *name, const
     return true;
 }
 
-static bool is_owner(const redisReply *claim, const char *owner) {
-    return owner == NULL || strcmp(kw_redis_map_string(claim, "owner"), owner) == 0;
-}
-
 /* Returns the number of claims released, or -1 if a request fails. */
 static int release_listed(struct kw_cli_context *cli, const redisReply *claims) {
     int count = 0;
-    for (size_t i = 0; i < kw_redis_len(claims); i++) {
-        const redisReply *owner = kw_redis_map_get(claims->element[i], "owner");
-        if (owner == NULL || !is_owner(claims->element[i], only_owner)) continue;
+    KW_REDIS_FOREACH (claim, claims) {
+        const redisReply *owner = kw_redis_map_get(claim, "owner");
+        if (owner == NULL || (only_owner != NULL && strcmp(kw_redis_string(owner), only_owner) != 0)) continue;
         if (!release_owner(cli->meta, cli->args[0], owner->str, owner->len)) return -1;
         count++;
     }
@@ -365,9 +360,7 @@ static int release(struct kw_cli_context *cli) {
     if (lock == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     int count = release_listed(cli, kw_redis_map_get(lock, "held_by"));
     /* Remove a waiter only if --owner names it. Otherwise the next waiter should get the lock. */
-    if (count == 0 && only_owner != NULL) {
-        count = release_listed(cli, kw_redis_map_get(lock, "queue"));
-    }
+    if (count == 0 && only_owner != NULL) count = release_listed(cli, kw_redis_map_get(lock, "queue"));
     freeReplyObject(lock);
     if (count < 0) return kw_cli_meta_failed(cli->meta, cli->command);
     if (count > 0) return KW_EXIT_OK;
@@ -391,37 +384,24 @@ static void state_line(const redisReply *lock, struct kw_str *out) {
     if (waiters > 0) kw_str_printf(out, "; %lld waiting", waiters);
 }
 
-static void print_timestamp(void) {
-    char text[16];
-    time_t now = time(NULL);
-    struct tm parts;
-    if (localtime_r(&now, &parts) != NULL && strftime(text, sizeof(text), "%H:%M:%S", &parts) > 0) {
-        (void)printf("%s ", text);
-    }
-}
-
 /* Prints a line for each change of state until interrupted. A failed request is shown as the state "unknown". */
 static int watch(struct kw_cli_context *cli) {
     struct kw_str last = {0};
-    struct kw_str line = {0};
     while (ferror(stdout) == 0) {
+        struct kw_str line = {0};
+        char now[16];
         const redisReply *lock = fetch_info(cli);
-        line.len = 0;
         if (lock == NULL)
             kw_str_printf(&line, "unknown: %s", cli->meta->error);
         else
             state_line(lock, &line);
-        if (last.data == NULL || strcmp(last.data, line.data) != 0) {
-            print_timestamp();
-            (void)printf("%s\n", line.data);
-            (void)fflush(stdout);
-            last.len = 0;
-            kw_str_append(&last, line.data, line.len);
-        }
+        (void)strftime(now, sizeof(now), "%H:%M:%S", localtime_r(&(time_t){time(NULL)}, &(struct tm){0}));
+        if (last.data == NULL || strcmp(last.data, line.data) != 0) kw_report_progress("%s %s", now, line.data);
+        kw_str_deinit(&last);
+        last = line;
         kw_process_pause_ms(WATCH_MS);
     }
     kw_str_deinit(&last);
-    kw_str_deinit(&line);
     return KW_EXIT_OK;
 }
 
