@@ -104,16 +104,14 @@ static bool looks_like_address(const char *word) {
 /* An address, or a mistyped or imagined action as in `backup list`, must not take a backup. */
 static bool check_directory(struct kw_cli_context *cli) {
     const char *word = cli->args[0];
-    if (looks_like_address(word)) {
-        kw_report_error("`backup` takes a directory, not an address. Pass the address with --proxy or --meta.");
-        return false;
-    }
+    if (looks_like_address(word))
+        return kw_report_error("`backup` takes a directory, not an address. Pass the address with --proxy or --meta.");
     if (word[0] == '\0' || word[strspn(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-")] != '\0')
         return true;
-    kw_report_error("Unknown action `backup %s`. The only action is 'verify'. To back up into a directory with that "
-                    "name, pass ./%s.",
-                    word, word);
-    return false;
+    return kw_report_error(
+        "Unknown action `backup %s`. The only action is 'verify'. To back up into a directory with that "
+        "name, pass ./%s.",
+        word, word);
 }
 
 static int run_backup(struct kw_cli_context *cli) {

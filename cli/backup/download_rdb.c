@@ -45,8 +45,7 @@ static bool handshake(struct kw_cli_redis_node *node) {
     kw_redis_info_text(info, "valkey_version", version, sizeof(version));
     if (version[0] != '\0') freeReplyObject(kw_cli_link_command(node->link, "REPLCONF version %s", version));
     if (kw_cli_link_succeeds(node->link, error, sizeof(error), "REPLCONF rdb-only 1")) return true;
-    kw_report_error("Cannot back up node %s: %s. Allow the user to run REPLCONF and PSYNC.", node->name, error);
-    return false;
+    return kw_report_error("Cannot back up node %s: %s. Allow the user to run REPLCONF and PSYNC.", node->name, error);
 }
 
 struct kw_download *kw_download_new(struct kw_backup_shards *shards) {
@@ -72,10 +71,10 @@ void kw_download_free(struct kw_download *download) {
 }
 
 static bool fail(const struct transfer *transfer, const char *reason) {
-    kw_report_error("Cannot download the data of node %s: %s. Check the node's log and its free disk space, then run "
-                    "the command again.",
-                    transfer->node.name, reason);
-    return false;
+    return kw_report_error(
+        "Cannot download the data of node %s: %s. Check the node's log and its free disk space, then run "
+        "the command again.",
+        transfer->node.name, reason);
 }
 
 /* Returns the number of bytes, or 0 after reporting an error. */
@@ -124,9 +123,8 @@ bool kw_download_start(struct kw_backup_shards *shards, void *ctx) {
 }
 
 static bool fail_to_write(const struct transfer *transfer) {
-    kw_report_error("Cannot save the data of node %s: %s. The backup is incomplete.", transfer->node.name,
-                    strerror(errno));
-    return false;
+    return kw_report_error("Cannot save the data of node %s: %s. The backup is incomplete.", transfer->node.name,
+                           strerror(errno));
 }
 
 static bool is_complete(const struct transfer *transfer) {

@@ -128,18 +128,16 @@ static bool digest_file(struct checker *checker, const char *name, struct digest
 static bool check_file(struct checker *checker, const char *name, json_t *record, bool is_rdb) {
     struct digest digest = {0};
     const char *path = checker->archive->path;
-    if (!digest_file(checker, name, &digest)) {
-        kw_report_error("Cannot read '%s/%s': %s.", path, name, strerror(errno));
-        return false;
-    }
+    if (!digest_file(checker, name, &digest))
+        return kw_report_error("Cannot read '%s/%s': %s.", path, name, strerror(errno));
     if (checker->records)
         kw_cli_json_add(record, "{ss so ss}", "file", name, "bytes", kw_json_uint(digest.bytes), "sha256",
                         digest.sha256);
     if (strcmp(digest.sha256, kw_archive_text(record, "sha256")) == 0 && (digest.has_valid_crc || !is_rdb)) return true;
-    kw_report_error("The file '%s/%s' does not match its checksum, so this backup cannot be restored. %s", path, name,
-                    checker->records ? "Check the disks of this host and of the node, then run the command again."
-                                     : "Replace the file with an intact copy, or use another backup.");
-    return false;
+    return kw_report_error(
+        "The file '%s/%s' does not match its checksum, so this backup cannot be restored. %s", path, name,
+        checker->records ? "Check the disks of this host and of the node, then run the command again."
+                         : "Replace the file with an intact copy, or use another backup.");
 }
 
 static bool check_files(struct kw_archive *archive, bool records) {
@@ -239,25 +237,20 @@ bool kw_archive_open(struct kw_archive *archive) {
     char sha256[KW_SHA256_HEX + 1];
     if (!open_directory(archive)) return false;
     int fd = openat(archive->dir_fd, MANIFEST, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) {
-        kw_report_error("'%s' is not a complete backup, because its " MANIFEST " cannot be read: %s.", archive->path,
-                        strerror(errno));
-        return false;
-    }
+    if (fd < 0)
+        return kw_report_error("'%s' is not a complete backup, because its " MANIFEST " cannot be read: %s.",
+                               archive->path, strerror(errno));
     archive->manifest = json_loadfd(fd, 0, NULL);
     (void)close(fd);
-    if (number_of(archive->manifest, "format") > FORMAT) {
-        kw_report_error("The backup in '%s' was written by Keyway %s. Use keyway-cli of that version or later.",
-                        archive->path, kw_archive_text(archive->manifest, "keyway_version"));
-        return false;
-    }
+    if (number_of(archive->manifest, "format") > FORMAT)
+        return kw_report_error("The backup in '%s' was written by Keyway %s. Use keyway-cli of that version or later.",
+                               archive->path, kw_archive_text(archive->manifest, "keyway_version"));
     manifest_checksum(archive->manifest, sha256);
     if (strcmp(sha256, kw_archive_text(archive->manifest, "sha256")) == 0) return true;
-    kw_report_error("The file '%s/" MANIFEST
-                    "' does not match its checksum, so this backup cannot be restored. Replace "
-                    "the file with an intact copy, or use another backup.",
-                    archive->path);
-    return false;
+    return kw_report_error("The file '%s/" MANIFEST
+                           "' does not match its checksum, so this backup cannot be restored. Replace "
+                           "the file with an intact copy, or use another backup.",
+                           archive->path);
 }
 
 bool kw_archive_verify(struct kw_archive *archive) {
@@ -268,8 +261,7 @@ bool kw_archive_verify(struct kw_archive *archive) {
 /* ---- Writing */
 
 static bool fail_to_write(const struct kw_archive *archive) {
-    kw_report_error("Cannot write to '%s': %s.", archive->path, strerror(errno));
-    return false;
+    return kw_report_error("Cannot write to '%s': %s.", archive->path, strerror(errno));
 }
 
 bool kw_archive_write_file(const struct kw_archive *archive, const char *name, const char *bytes, size_t len) {
@@ -297,8 +289,8 @@ static unsigned scan_directory(const struct kw_archive *archive, bool remove) {
 }
 
 static bool reject_directory(const struct kw_archive *archive, const char *reason) {
-    kw_report_error("Cannot write a backup to '%s', because %s. Choose another directory.", archive->path, reason);
-    return false;
+    return kw_report_error("Cannot write a backup to '%s', because %s. Choose another directory.", archive->path,
+                           reason);
 }
 
 static bool is_available(const struct kw_archive *archive) {
@@ -328,10 +320,8 @@ static bool claim_directory(struct kw_archive *archive) {
 bool kw_archive_create(struct kw_archive *archive) {
     KW_ASSERT(archive->manifest == NULL && archive->dir_fd < 0);
     char id[ID_SIZE];
-    if (kw_file_create_directories(archive->path, 0700) != 0) {
-        kw_report_error("Cannot create the directory '%s': %s.", archive->path, strerror(errno));
-        return false;
-    }
+    if (kw_file_create_directories(archive->path, 0700) != 0)
+        return kw_report_error("Cannot create the directory '%s': %s.", archive->path, strerror(errno));
     kw_random_hex(id, sizeof(id));
     archive->manifest =
         json_pack("{si ss ss s{} s[]}", "format", FORMAT, "keyway_version", kw_version, "id", id, "metadata", "shards");

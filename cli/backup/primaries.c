@@ -79,8 +79,7 @@ bool kw_backup_broadcast(struct kw_backup_shards *shards, const char *command) {
     if (!kw_backup_ask(shards, command)) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
         if (shard->reply->type != REDIS_REPLY_ERROR) continue;
-        kw_report_error("%s failed on node %s: %s", command, shard->node.name, shard->reply->str);
-        return false;
+        return kw_report_error("%s failed on node %s: %s", command, shard->node.name, shard->reply->str);
     }
     return true;
 }

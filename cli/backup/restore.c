@@ -85,12 +85,12 @@ static bool check_empty(struct kw_backup_shards *shards, const struct kw_archive
     if (keys == 0 && libraries == 0) return true;
     const char *restored = kw_backup_read_record(shards->cli, "families", KW_RESTORED_KEY);
     bool repeats = restored != NULL && strcmp(restored, kw_archive_text(archive->manifest, "id")) == 0;
-    kw_report_error("The cluster is not empty: it has %lld key%s and %zu function librar%s. " UNCHANGED " %s", keys,
-                    KW_CLI_PLURAL(keys), libraries, libraries == 1 ? "y" : "ies",
-                    repeats ? "This backup has already been restored here. Restoring it again with --replace would "
-                              "delete every write since then."
-                            : "To delete them and restore the backup, pass --replace.");
-    return false;
+    return kw_report_error("The cluster is not empty: it has %lld key%s and %zu function librar%s. " UNCHANGED " %s",
+                           keys, KW_CLI_PLURAL(keys), libraries, libraries == 1 ? "y" : "ies",
+                           repeats
+                               ? "This backup has already been restored here. Restoring it again with --replace would "
+                                 "delete every write since then."
+                               : "To delete them and restore the backup, pass --replace.");
 }
 
 static bool is_same_setting(const char *a, const char *b) {
@@ -110,10 +110,10 @@ static bool check_fixed_settings(struct kw_cli_context *cli, const struct kw_arc
         if (current == NULL) return false;
         if (current[0] == '\0') current = setting->fallback;
         if (is_same_setting(saved, current)) continue;
-        kw_report_error("The setting '%s' is '%s' in the backup but '%s' in the cluster, and running proxies cannot "
-                        "change it. " UNCHANGED " Stop the proxies, restore the backup, and start them with its value.",
-                        setting->name, saved, current);
-        return false;
+        return kw_report_error(
+            "The setting '%s' is '%s' in the backup but '%s' in the cluster, and running proxies cannot "
+            "change it. " UNCHANGED " Stop the proxies, restore the backup, and start them with its value.",
+            setting->name, saved, current);
     }
     return true;
 }
@@ -128,11 +128,11 @@ static bool check_types(struct kw_backup_shards *shards, const struct kw_archive
         for (size_t code = 0; code < KW_ARRAY_LEN(contents->types); code++) {
             const struct kw_rdb_type *type = contents->types[code];
             if (type == NULL || kw_rdb_type_is_readable(type, version)) continue;
-            kw_report_error("Node %s cannot load the %s in this backup: they need RDB version %u, and the node has "
-                            "version %u. " UNCHANGED " Restore into the server version that the backup was taken from, "
-                            "then copy the data with `keyway-cli import`.",
-                            shard->node.name, type->name, type->version, version);
-            return false;
+            return kw_report_error(
+                "Node %s cannot load the %s in this backup: they need RDB version %u, and the node has "
+                "version %u. " UNCHANGED " Restore into the server version that the backup was taken from, "
+                "then copy the data with `keyway-cli import`.",
+                shard->node.name, type->name, type->version, version);
         }
     }
     return true;
@@ -146,10 +146,9 @@ static bool check_limits(struct kw_backup_shards *shards, uint64_t largest_bytes
         for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
             unsigned long long limit = strtoull(kw_redis_map_string(shard->reply, names[i]), NULL, 10);
             if (limit == 0 || limit >= largest_bytes) continue;
-            kw_report_error("The backup has a value of %llu bytes, but '%s' is %llu on node %s. " UNCHANGED
-                            " Raise that setting on all Redis nodes.",
-                            (unsigned long long)largest_bytes, names[i], limit, shard->node.name);
-            return false;
+            return kw_report_error("The backup has a value of %llu bytes, but '%s' is %llu on node %s. " UNCHANGED
+                                   " Raise that setting on all Redis nodes.",
+                                   (unsigned long long)largest_bytes, names[i], limit, shard->node.name);
         }
     }
     return true;
@@ -166,11 +165,10 @@ static bool check_capacity(struct kw_backup_shards *shards, const struct kw_arch
         total_bytes += (uint64_t)limit;
     }
     if (total_bytes >= archive->contents.memory_bytes) return true;
-    kw_report_error("The data used %s of memory, but 'maxmemory' allows only %s on all primaries together. " UNCHANGED
-                    " Raise 'maxmemory' or add shards. To try anyway, pass --force.",
-                    kw_cli_amount_bytes(needed, archive->contents.memory_bytes),
-                    kw_cli_amount_bytes(available, total_bytes));
-    return false;
+    return kw_report_error(
+        "The data used %s of memory, but 'maxmemory' allows only %s on all primaries together. " UNCHANGED
+        " Raise 'maxmemory' or add shards. To try anyway, pass --force.",
+        kw_cli_amount_bytes(needed, archive->contents.memory_bytes), kw_cli_amount_bytes(available, total_bytes));
 }
 
 /* ---- The state of a restore */
@@ -324,8 +322,8 @@ static bool delete_libraries(struct kw_backup_shards *shards) {
             if (strcmp(name, KW_FAMILIES_LIBRARY) == 0 || strcmp(name, KW_USERS_LIBRARY) == 0 ||
                 kw_cli_link_succeeds(shard->node.link, error, sizeof(error), "FUNCTION DELETE %s", name))
                 continue;
-            kw_report_error("Cannot delete the function library '%s' on node %s: %s", name, shard->node.name, error);
-            return false;
+            return kw_report_error("Cannot delete the function library '%s' on node %s: %s", name, shard->node.name,
+                                   error);
         }
     }
     return true;
@@ -415,15 +413,12 @@ static bool check_loaded(struct restore *restore) {
         const struct destination *to = &restore->destinations[i];
         const char *info = kw_redis_string(shards->at[i].reply), *name = shards->at[i].node.name;
         long long evicted = kw_redis_info_number(info, "evicted_keys") - to->evicted_keys;
-        if (evicted > 0) {
-            kw_report_error("Node %s evicted %lld key%s during the restore. Raise 'maxmemory' or add shards.", name,
-                            evicted, KW_CLI_PLURAL(evicted));
-            return false;
-        }
+        if (evicted > 0)
+            return kw_report_error("Node %s evicted %lld key%s during the restore. Raise 'maxmemory' or add shards.",
+                                   name, evicted, KW_CLI_PLURAL(evicted));
         if (kw_redis_info_keys(info) < to->permanent_keys) {
-            kw_report_error("Node %s has fewer keys than it received. Stop the applications that use the cluster.",
-                            name);
-            return false;
+            return kw_report_error(
+                "Node %s has fewer keys than it received. Stop the applications that use the cluster.", name);
         }
     }
     return true;

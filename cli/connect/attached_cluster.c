@@ -20,8 +20,8 @@ bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link
     if (cluster->nodes != NULL) cluster->shards = kw_cli_meta_keep(link, kw_cli_meta_query(link, "SHARDS", command));
     if (cluster->shards == NULL) return false;
     if (kw_redis_len(cluster->nodes) > 0) return true;
-    kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.", command);
-    return false;
+    return kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.",
+                           command);
 }
 
 void kw_cli_cluster_deinit(struct kw_cli_cluster *cluster) {

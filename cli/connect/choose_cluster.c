@@ -72,16 +72,12 @@ static bool addresses_check(const char **text, enum kw_cli_server server, const 
     *text = kw_cli_url_resolve(*text, server);
     if (*text == NULL) return false;
     if (kw_seeds_parse(NULL, *text, why, sizeof(why)) > 0) return true;
-    kw_report_error("Invalid %s address (%s): %s", kind, origin, why);
-    return false;
+    return kw_report_error("Invalid %s address (%s): %s", kind, origin, why);
 }
 
 bool kw_cli_target_select(struct kw_cli_target_options *options) {
     KW_ASSERT(options->origin == NULL);
-    if (options->meta != NULL && options->dir != NULL) {
-        kw_report_error("Pass either --meta or --dir, not both.");
-        return false;
-    }
+    if (options->meta != NULL && options->dir != NULL) return kw_report_error("Pass either --meta or --dir, not both.");
     offer(options, options->meta, options->proxies, options->dir,
           options->meta != NULL ? "from --meta" : "from --proxy");
     if (!kw_cli_credentials_load()) return false;

@@ -58,16 +58,14 @@ static bool has_secrets(void) {
 /* Checks the open descriptor, so that the file cannot be replaced between the check and the read. Pipes are allowed. */
 static bool permissions_check(int fd, const char *path) {
     struct stat status;
-    if (fstat(fd, &status) != 0) {
-        kw_report_error("Cannot check the credentials file '%s': %s.", path, strerror(errno));
-        return false;
-    }
+    if (fstat(fd, &status) != 0)
+        return kw_report_error("Cannot check the credentials file '%s': %s.", path, strerror(errno));
     mode_t forbidden = has_secrets() ? S_IROTH | S_IWOTH : S_IWOTH; /* a writer could redirect the passwords */
     if (!S_ISREG(status.st_mode) || (status.st_mode & forbidden) == 0) return true;
-    kw_report_error("The credentials file '%s' is accessible to all users (mode %04o), so it was not used. Run `chmod "
-                    "600 %s`.",
-                    path, (unsigned)(status.st_mode & ALLPERMS), path);
-    return false;
+    return kw_report_error(
+        "The credentials file '%s' is accessible to all users (mode %04o), so it was not used. Run `chmod "
+        "600 %s`.",
+        path, (unsigned)(status.st_mode & ALLPERMS), path);
 }
 
 static bool file_parse(int fd, const char *path) {
@@ -90,8 +88,7 @@ static bool file_parse(int fd, const char *path) {
     /* The parser quotes an unknown directive, which is a secret if the file has another format, such as NAME=VALUE. */
     char *quoted = rc == KW_EUNKNOWN ? strstr(error.text, "unknown directive '") : NULL;
     if (quoted != NULL) quoted[strlen("unknown directive")] = '\0';
-    kw_report_error("Cannot use the credentials file: %s. Run `keyway-cli help` to see its format.", error.text);
-    return false;
+    return kw_report_error("Cannot use the credentials file: %s. Run `keyway-cli help` to see its format.", error.text);
 }
 
 /* Replaces a login as a whole, so that a password from the file is never paired with a user from the environment. */
@@ -100,9 +97,8 @@ static bool login_apply(struct kw_cli_login *login, enum kw_conn_option user, en
         login->user = kw_conn_from_file(user);
         login->password = kw_conn_from_file(password);
     } else if (kw_conn_from_file(user) != NULL && kw_conn_from_file(password) == NULL) {
-        kw_report_error("The credentials file sets '%s' without a password. Add '%s'.", kw_conn_options[user].name,
-                        kw_conn_options[password].name);
-        return false;
+        return kw_report_error("The credentials file sets '%s' without a password. Add '%s'.",
+                               kw_conn_options[user].name, kw_conn_options[password].name);
     }
     return true;
 }
@@ -130,11 +126,10 @@ bool kw_cli_credentials_load(void) {
     const char *path = kw_conn_value(KW_CONN_CREDENTIALS);
     if (path == NULL) return true;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) {
-        kw_report_error("Cannot open the credentials file '%s': %s. Check %s.", path, strerror(errno),
-                        kw_conn_values.given[KW_CONN_CREDENTIALS] != NULL ? "--credentials" : "KEYWAY_CREDENTIALS");
-        return false;
-    }
+    if (fd < 0)
+        return kw_report_error("Cannot open the credentials file '%s': %s. Check %s.", path, strerror(errno),
+                               kw_conn_values.given[KW_CONN_CREDENTIALS] != NULL ? "--credentials"
+                                                                                 : "KEYWAY_CREDENTIALS");
     return file_load(fd, path);
 }
 

@@ -249,9 +249,9 @@ static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *addres
 }
 
 static bool report_no_topology(void) {
-    kw_report_error("Cannot read the cluster topology from any Redis node. Check that the nodes are running. If they "
-                    "require a password, set " KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
-    return false;
+    return kw_report_error(
+        "Cannot read the cluster topology from any Redis node. Check that the nodes are running. If they "
+        "require a password, set " KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
 }
 
 /* Prefers the nodes that the service reaches, and among them those that know every address. */

@@ -24,9 +24,8 @@ bool kw_cli_login_complete(struct kw_cli_login *login) {
     if (login->user == NULL) login->user = stored->user;
     login->password = stored->password;
     if (login->user == NULL || login->password != NULL) return true;
-    kw_report_error(
+    return kw_report_error(
         "--username requires a password. Set 'cluster-password' in the credentials file, or " KW_CLI_PASSWORD_ENV ".");
-    return false;
 }
 
 /* Describes where the node's login comes from. Returns `out`. */
@@ -144,9 +143,9 @@ int kw_cli_redis_node_check(struct kw_cli_redis_node *node) {
 
 bool kw_cli_require_module(const char *address, const char *info) {
     if (kw_module_is_listed(info)) return true;
-    kw_report_error("Node %s has %s the Keyway module, which the metadata service requires on every node. %s", address,
-                    kw_module_is_loaded(info) ? "an incompatible version of" : "not loaded", KW_MODULE_FIX);
-    return false;
+    return kw_report_error("Node %s has %s the Keyway module, which the metadata service requires on every node. %s",
+                           address, kw_module_is_loaded(info) ? "an incompatible version of" : "not loaded",
+                           KW_MODULE_FIX);
 }
 
 void kw_cli_warn_versions(const char *address, const char *info) {

@@ -97,14 +97,11 @@ static bool is_on(enum kw_conn_option option) {
 static bool options_check(bool wanted) {
     for (enum kw_conn_option option = KW_CONN_TLS; option < KW_CONN_CREDENTIALS; option++) {
         const char *value = kw_conn_value(option), *name = kw_conn_options[option].name;
-        if (kw_conn_options[option].value == NULL && value != NULL && !is_on(option) && strcmp(value, "no") != 0) {
-            kw_report_error("Invalid value '%s' for --%s (%s). Use 'yes' or 'no'.", value, name,
-                            kw_conn_options[option].variable);
-            return false;
-        }
+        if (kw_conn_options[option].value == NULL && value != NULL && !is_on(option) && strcmp(value, "no") != 0)
+            return kw_report_error("Invalid value '%s' for --%s (%s). Use 'yes' or 'no'.", value, name,
+                                   kw_conn_options[option].variable);
         if (!wanted && option != KW_CONN_TLS && kw_conn_values.given[option] != NULL) {
-            kw_report_error("Option --%s requires --tls.", name);
-            return false;
+            return kw_report_error("Option --%s requires --tls.", name);
         }
     }
     return true;
@@ -115,11 +112,10 @@ static bool peers_parse(const char *list) {
         struct kw_arg word = {list, strcspn(list, ",")};
         size_t i = 0;
         while (i < KW_ARRAY_LEN(peers) && !kw_arg_is(&word, peers[i].name)) i++;
-        if (i == KW_ARRAY_LEN(peers)) {
-            kw_report_error("Invalid value '%.*s' for --tls-for. Use a comma-separated list of proxy, meta and redis.",
-                            (int)word.len, word.data);
-            return false;
-        }
+        if (i == KW_ARRAY_LEN(peers))
+            return kw_report_error(
+                "Invalid value '%.*s' for --tls-for. Use a comma-separated list of proxy, meta and redis.",
+                (int)word.len, word.data);
         uses.dials[peers[i].peer] = true;
         list += word.len;
     } while (*list++ != '\0');
@@ -131,10 +127,8 @@ static bool profile_load(const struct profile *profile) {
     char why[512];
     loaded = NULL;
     uses.insecure = profile->insecure;
-    if (kw_tls_start(&profile->settings, &uses, why, sizeof(why)) != 0) {
-        kw_report_error("Cannot set up TLS: %s", why);
-        return false;
-    }
+    if (kw_tls_start(&profile->settings, &uses, why, sizeof(why)) != 0)
+        return kw_report_error("Cannot set up TLS: %s", why);
     loaded = profile;
     started = started || relays_start();
     return started;

@@ -154,8 +154,7 @@ static bool open_target(void) {
 /* The keys in the state file get their names from this list. */
 static bool load_families(void) {
     const char *error = read_families();
-    if (error != NULL) kw_report_error("Cannot read the key families: %s", error);
-    return error == NULL;
+    return error == NULL || kw_report_error("Cannot read the key families: %s", error);
 }
 
 /* Claims the databases that have keys, so that one that is missing or not empty on the target is found at once. */

@@ -153,10 +153,8 @@ static int run_verify(struct kw_cli_context *cli) {
 
 static bool check(struct kw_cli_context *cli) {
     select_databases(cli->args[0]);
-    if (into >= KW_DATABASES_MAX) {
-        kw_report_error("Keyway has only databases 0 to 15. Choose one for database %u with --into.", into);
-        return false;
-    }
+    if (into >= KW_DATABASES_MAX)
+        return kw_report_error("Keyway has only databases 0 to 15. Choose one for database %u with --into.", into);
     options.source_login = kw_cli_credentials()->source;
     options.source_login.role = "source";
     return kw_import_check_options(&options, &options.source_login);

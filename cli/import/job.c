@@ -374,9 +374,6 @@ int kw_import_job_execute(const struct kw_import_options *options, const struct 
 }
 
 bool kw_import_check_options(const struct kw_import_options *options, struct kw_cli_login *login) {
-    if (options->dry_run && kw_cli.json) {
-        kw_report_error("Pass either --dry-run or --json, not both.");
-        return false;
-    }
+    if (options->dry_run && kw_cli.json) return kw_report_error("Pass either --dry-run or --json, not both.");
     return kw_cli_external_apply(&kw_cli, login);
 }

@@ -21,11 +21,12 @@ static void print_error(bool masks, const char *fmt, va_list args) {
     kw_str_deinit(&text);
 }
 
-void kw_report_error(const char *fmt, ...) {
+bool kw_report_error(const char *fmt, ...) {
     va_list args;
     va_start(args, fmt);
     print_error(true, fmt, args);
     va_end(args);
+    return false;
 }
 
 void kw_report_key_error(const char *fmt, ...) {

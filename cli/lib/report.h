@@ -16,8 +16,8 @@ enum kw_exit {
 /* The suffix of a regular plural: "1 key", "2 keys". */
 #define KW_CLI_PLURAL(count) ((count) == 1 ? "" : "s")
 
-/* Prints "keyway-cli: text" and a newline to standard error. Hides anything that looks like a login. */
-void kw_report_error(const char *fmt, ...) KW_PRINTF(1, 2);
+/* Prints "keyway-cli: text" and a newline to standard error. Hides anything that looks like a login. Returns false. */
+bool kw_report_error(const char *fmt, ...) KW_PRINTF(1, 2);
 /* Hides nothing, because a key name such as user:ann@example.com is not a login. It must not quote an argument. */
 void kw_report_key_error(const char *fmt, ...) KW_PRINTF(1, 2);
 
