@@ -3,12 +3,9 @@
  * transactions, saves the metadata, and downloads the RDB files. An interrupted backup has no manifest, and the next
  * run replaces it.
  */
-#include <errno.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/file.h"
 #include "cli/backup/download_rdb.h"
 #include "cli/backup/manifest_and_files.h"
 #include "cli/backup/primaries.h"

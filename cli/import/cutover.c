@@ -16,7 +16,6 @@
 #include "cli/connect/link.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
-#include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
 enum { SWITCH_MS = 3000 }; /* how long a cutover may pause clients before it gives up */

@@ -7,7 +7,6 @@
 #include <stdarg.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/resp/command_writer.h"
 #include "cluster/redis_reply.h"
 
