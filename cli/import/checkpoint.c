@@ -84,7 +84,9 @@ static void load_checkpoint(struct kw_import_job *job, FILE *file) {
     bool whole = false;
     for (ssize_t len; !whole && (len = getline(&line, &size, file)) > 0;) {
         if (kw_starts_with(line, (size_t)len, "target ")) {
-            (void)sscanf(line, "target %llu %llu %llu %u", &job->history, &job->evicted, &job->mapping, &job->filled);
+            if (sscanf(line, "target %llu %llu %llu %u", &job->history, &job->evicted, &job->mapping, &job->filled) !=
+                4)
+                break;
         } else if (kw_starts_with(line, (size_t)len, "writers ")) {
             load_writers(&job->old_writers, line);
         } else if (kw_starts_with(line, (size_t)len, "source ")) {

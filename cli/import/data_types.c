@@ -119,10 +119,8 @@ static void on_dump(struct kw_rebuild *job, const redisReply *payload) {
     job->is_stream = type == DUMP_OLD_STREAM || type >= DUMP_STREAM;
     job->has_field_ttls = type >= DUMP_FIRST_FIELD_TTLS && (type < DUMP_STREAM || type > DUMP_ARRAY);
     job->has_written = true;
-    kw_resp_command_start(&out, is_absolute ? 3 : 2, "RESTORE %.*s %lld", (int)key->copy_len, key->copy,
-                          ttl_ms == KW_IMPORT_NO_TTL ? 0
-                          : ttl_ms > 0               ? ttl_ms
-                                                     : 1);
+    kw_resp_command_start(&out, is_absolute ? 4 : 3, "RESTORE %.*s", (int)key->copy_len, key->copy);
+    kw_str_resp_count(&out, ttl_ms == KW_IMPORT_NO_TTL ? 0 : ttl_ms > 0 ? (unsigned long long)ttl_ms : 1);
     kw_str_resp_bulk(&out, payload->str, payload->len);
     kw_str_resp_text(&out, "REPLACE");
     if (is_absolute) kw_str_resp_text(&out, "ABSTTL");

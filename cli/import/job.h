@@ -360,7 +360,7 @@ bool kw_import_verify_unreplicated(struct kw_import_job *job);
 
 /* ---- Jobs that write nothing (verify.c, dry_run.c). The second of each pair returns an enum kw_exit. */
 
-/* Set `inspect` to the first, then open the job and call the second. */
+/* Set `inspect` to the first, and call the second in the job's `run`. */
 void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count);
 int kw_import_verify(struct kw_import_job *job);
 void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count);

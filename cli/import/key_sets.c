@@ -129,7 +129,10 @@ void kw_import_set_remove(struct kw_import_set *set, const struct kw_import_key 
 }
 
 void kw_import_set_clear(struct kw_import_set *set) {
-    while (set->first != NULL) kw_import_key_free(detach(set, set->first));
+    for (struct kw_import_key *key = set->first, *next; key != NULL; key = next) {
+        next = key->next;
+        kw_import_key_free(key);
+    }
     kw_table_deinit(&set->table);
     *set = (struct kw_import_set){0};
 }
