@@ -229,6 +229,7 @@ class Live(Leaderboard, harness.ProxyTest):
 
     def test_eviction_in_keyway(self):
         follower, node = self.start(), self.cluster.owner(harness.slot_of("evicted"))
+        self.wait_output(follower, "Ready to cut over")  # a repair would fail with OOM first
         self.wait_copied("evicted")
         self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
         node("CONFIG", "SET", "maxmemory", 1, "maxmemory-policy", "allkeys-random")
