@@ -11,7 +11,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/config/internal.h"
 #include "base/error.h"
 
@@ -40,16 +39,13 @@ static bool is_unrelated(const struct kw_config_row *row, const char *value) {
 /* Each line of the value is an entry, in the syntax of the file. */
 static int load_table(struct kw_config *cfg, const struct kw_config_row *row, const char *variable, const char *value,
                       struct kw_config_error *err) {
-    struct kw_config_text text = {0};
+    struct kw_str text = {0};
     for (struct kw_arg rest = kw_arg_of(value); rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
-        if (line.len > 0) kw_config_text_puts(&text, row->name);
-        kw_config_text_puts(&text, " ");
-        kw_config_text_append(&text, line.data, line.len);
-        kw_config_text_puts(&text, "\n");
+        kw_str_printf(&text, "%s %.*s\n", line.len > 0 ? row->name : "", (int)line.len, line.data);
     }
-    int rc = text.failed ? kw_config_fail_nomem(err) : kw_config_load_text(cfg, variable, text.data, text.len, err);
-    kw_config_text_deinit(&text);
+    int rc = kw_config_load_text(cfg, variable, text.data, text.len, err);
+    kw_str_deinit(&text);
     return rc;
 }
 
@@ -69,7 +65,7 @@ static int load_name(struct kw_config *cfg, const struct kw_config_row *row, con
     format_env_name(name, variable);
     char *value = getenv(variable);
     if (!value || !value[0] || is_unrelated(row, value)) return 0;
-    int rc = cfg->given[row - cfg->rows] ? 0 : load_variable(cfg, row, variable, value, err);
+    int rc = cfg->states[row - cfg->rows].given ? 0 : load_variable(cfg, row, variable, value, err);
     if (kw_config_is_secret(row)) mask(value);
     return rc;
 }
@@ -124,57 +120,34 @@ static int option_extent(const struct kw_config *cfg, int argc, char *const *arg
     return next - i;
 }
 
-/* Loads an option like a line of a file. `head` holds the tokens of the option's own argument. */
-static int load_tokens(struct kw_config *cfg, const struct kw_arg *head, size_t head_count, char *const *values,
-                       size_t value_count, struct kw_config_error *err) {
-    struct kw_arg *tokens = kw_malloc_try((head_count + value_count) * sizeof(*tokens));
-    if (!tokens) return kw_config_fail_nomem(err);
-    memcpy(tokens, head, head_count * sizeof(*tokens));
-    for (size_t i = 0; i < value_count; i++) tokens[head_count + i] = (struct kw_arg){values[i], strlen(values[i])};
-    int rc = kw_config_load_directive(cfg, where, "--", tokens, head_count + value_count, err);
-    kw_free(tokens);
-    return rc;
-}
-
-/* Loads "--name=value". The value is everything after the first '='. */
-static int load_assignment(struct kw_config *cfg, const char *option, size_t name_len, char *const *values,
-                           size_t value_count, struct kw_config_error *err) {
-    char *name = kw_strndup_try(option, name_len);
-    if (!name) return kw_config_fail_nomem(err);
-    struct kw_arg head[2] = {{name, name_len}, kw_arg_of(option + name_len + 1)};
-    int rc = load_tokens(cfg, head, 2, values, value_count, err);
-    kw_free(name);
-    return rc;
-}
-
+/* Loads an option and its values like a line of a file. */
 static int load_option(struct kw_config *cfg, char *const *argv, int count, struct kw_config_error *err) {
     const char *option = argv[0] + 2;
-    char *const *values = argv + 1;
-    size_t value_count = (size_t)(count - 1);
     size_t name_len = strcspn(option, "= \t");
-    if (option[name_len] == '=') return load_assignment(cfg, option, name_len, values, value_count, err);
-
-    struct kw_config_tokens head; /* "--port 7379" in a single argument is split like a line */
-    int rc = kw_config_tokens_split(&head, option, strlen(option));
-    if (rc == KW_ENOMEM) return kw_config_fail_nomem(err);
-    if (rc || head.count == 0) {
-        rc = kw_config_fail(err, KW_EINVALID,
-                            rc ? "%s: unbalanced quotes in '--%.*s'" : "%s: missing directive name after '--'", where,
+    struct kw_args tokens = {0};
+    int rc = 0;
+    if (option[name_len] == '=') { /* the value is everything after the first '=' */
+        kw_args_add(&tokens, &(struct kw_arg){option, name_len}, 1);
+        kw_args_add_text(&tokens, option + name_len + 1);
+    } else if (!kw_config_tokens_split(&tokens, kw_arg_of(option))) { /* "--port 7379" can be a single argument */
+        rc = kw_config_fail(err, KW_EINVALID, "%s: unbalanced quotes in '--%.*s'", where,
                             (int)(name_len < 64 ? name_len : 64), option);
-    } else {
-        rc = load_tokens(cfg, head.items, head.count, values, value_count, err);
+    } else if (tokens.argc == 0) {
+        rc = kw_config_fail(err, KW_EINVALID, "%s: missing directive name after '--'", where);
     }
-    kw_config_tokens_deinit(&head);
+    for (int i = 1; i < count; i++) kw_args_add_text(&tokens, argv[i]);
+    if (rc == 0) rc = kw_config_load_directive(cfg, where, "--", tokens.argv, tokens.argc, err);
+    if (rc == 0) cfg->states[kw_config_find(cfg, tokens.argv->data, tokens.argv->len) - cfg->rows].overridden = true;
+    kw_config_tokens_deinit(&tokens);
     return rc;
 }
 
-static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
+int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
     int i = 1, rc = 0;
     if (i < argc && argv[i][0] != '-') {
         rc = kw_config_load_file(cfg, argv[i++], err);
         if (rc == 0) rc = kw_config_snapshot_file(cfg, err);
     }
-    cfg->overriding = true;
     while (rc == 0 && i < argc) {
         if (!is_option(argv[i])) {
             return kw_config_fail(
@@ -186,11 +159,5 @@ static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct 
         rc = load_option(cfg, argv + i, count, err);
         i += count;
     }
-    return rc;
-}
-
-int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
-    int rc = load_args(cfg, argc, argv, err);
-    cfg->overriding = false;
     return rc ? rc : load_environment(cfg, err);
 }

@@ -1,16 +1,16 @@
 /*
- * The core of the configuration engine: validates the table, sets defaults, creates scratch engines, looks up
- * directives, and suggests corrections for misspelled names. The only possible failure is running out of memory.
+ * The core of the configuration engine: validates the table, sets defaults, stores values, looks up directives, and
+ * suggests corrections for misspelled names.
  */
 #include "base/config/config.h"
 
 #include <stdarg.h>
 #include <string.h>
 #include <strings.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/config/internal.h"
-#include "base/error.h"
 #include "base/secret.h"
 
 #define NAME_MAX_LEN 63 /* longest name of a directive; also limits the table in edit_distance() */
@@ -31,8 +31,45 @@ int kw_config_fail(struct kw_config_error *err, int code, const char *fmt, ...) 
     return code;
 }
 
-int kw_config_fail_nomem(struct kw_config_error *err) {
-    return kw_config_fail(err, KW_ENOMEM, "%s", kw_error_text(KW_ENOMEM));
+/* ---- the fields of the settings ---- */
+
+struct kw_config_value kw_config_peek(const struct kw_config *cfg, const struct kw_config_row *row) {
+    if (!cfg->settings) return cfg->states[row - cfg->rows].value;
+    const void *field = (char *)cfg->settings + row->offset;
+    switch (row->type) {
+    case KW_CONFIG_BOOL: return (struct kw_config_value){.number = *(const bool *)field};
+    case KW_CONFIG_ENUM: return (struct kw_config_value){.number = *(const int *)field};
+    case KW_CONFIG_INT:
+    case KW_CONFIG_BYTES: return (struct kw_config_value){.number = *(const long long *)field};
+    default: return (struct kw_config_value){.text = *(char *const *)field};
+    }
+}
+
+static void store(struct kw_config *cfg, const struct kw_config_row *row, struct kw_config_value value) {
+    if (!cfg->settings) {
+        cfg->states[row - cfg->rows].value = value;
+        return;
+    }
+    void *field = (char *)cfg->settings + row->offset;
+    switch (row->type) {
+    case KW_CONFIG_BOOL: *(bool *)field = value.number != 0; break;
+    case KW_CONFIG_ENUM: *(int *)field = (int)value.number; break;
+    case KW_CONFIG_INT:
+    case KW_CONFIG_BYTES: *(long long *)field = value.number; break;
+    default: *(char **)field = value.text;
+    }
+}
+
+struct kw_config_value kw_config_swap(struct kw_config *cfg, const struct kw_config_row *row,
+                                      struct kw_config_value value) {
+    struct kw_config_value old = kw_config_peek(cfg, row);
+    store(cfg, row, value);
+    return old;
+}
+
+void kw_config_replace(struct kw_config *cfg, const struct kw_config_row *row, struct kw_config_value value) {
+    struct kw_config_value old = kw_config_swap(cfg, row, value);
+    kw_config_value_deinit(&old);
 }
 
 /* ---- lifecycle ---- */
@@ -49,63 +86,26 @@ static void check_row(const struct kw_config *cfg, const struct kw_config_row *r
     KW_ASSERT(!row->shape || (row->type == KW_CONFIG_TABLE && row->shape[0] != '\0'));
 }
 
-static int set_default(struct kw_config *cfg, const struct kw_config_row *row) {
-    char why[KW_CONFIG_WHY_MAX];
-    struct kw_config_value value;
-    /* Only a default may leave a keyed table empty. */
-    int rc;
-    if (row->type == KW_CONFIG_TABLE && row->value[0] == '\0') {
-        value = (struct kw_config_value){.text = kw_strndup_try("", 0)};
-        rc = value.text ? 0 : KW_ENOMEM;
-    } else {
-        rc = kw_config_value_parse_text(row, row->value, strlen(row->value), "", !cfg->checking, &value, why,
-                                        sizeof(why));
-    }
-    if (rc == KW_ENOMEM) return rc;
-    if (rc) fprintf(stderr, "Invalid default value for '%s': %s\n", row->name, why);
-    KW_ASSERT(rc == 0);
-    kw_config_value_swap(cfg, row, &value); /* the field was zero, so there is no old value to free */
-    return 0;
-}
-
-/* Like kw_config_new, but returns NULL if out of memory. `checking` skips the `validate` hooks. */
-static struct kw_config *new_try(const struct kw_config_row *rows, size_t row_count, void *settings, bool checking) {
-    struct kw_config *cfg = kw_calloc_try(1, sizeof(*cfg));
-    if (!cfg) return NULL;
-    cfg->given = kw_calloc_try(row_count, sizeof(*cfg->given));
-    cfg->overridden = kw_calloc_try(row_count, sizeof(*cfg->overridden));
-    int rc = cfg->given && cfg->overridden ? 0 : KW_ENOMEM;
-    cfg->rows = rows;
-    cfg->settings = settings;
-    cfg->checking = checking;
-    for (size_t i = 0; i < row_count && rc == 0; i++) {
-        cfg->row_count = i + 1; /* kw_config_free visits this many rows */
-        check_row(cfg, &rows[i]);
-        memset((char *)settings + rows[i].offset, 0, kw_config_field_size(&rows[i]));
-        rc = set_default(cfg, &rows[i]);
-    }
-    if (rc == 0) return cfg;
-    kw_config_free(cfg);
-    return NULL;
-}
-
 struct kw_config *kw_config_new(const struct kw_config_row *rows, size_t row_count, void *settings) {
-    struct kw_config *cfg = new_try(rows, row_count, settings, false);
-    KW_ASSERT(cfg); /* we control these sizes, so out of memory is fatal */
+    struct kw_config *cfg = kw_calloc(1, sizeof(*cfg) + row_count * sizeof(cfg->states[0]));
+    *cfg = (struct kw_config){rows, row_count, settings, .validates = settings != NULL};
+    for (const struct kw_config_row *row = rows; row < rows + row_count; row++) {
+        check_row(cfg, row);
+        struct kw_config_parser parser = {row, .validates = cfg->validates};
+        int rc = kw_config_parse_text(&parser, kw_arg_of(row->value));
+        if (rc) fprintf(stderr, "Invalid default value for '%s': %s\n", row->name, parser.why);
+        KW_ASSERT(rc == 0);
+        store(cfg, row, parser.value);
+    }
     return cfg;
 }
 
 void kw_config_free(struct kw_config *cfg) {
     if (!cfg) return;
-    for (size_t i = 0; i < cfg->row_count; i++) {
-        if (!kw_config_is_text(&cfg->rows[i])) continue;
-        struct kw_config_value none = {0};
-        kw_config_value_swap(cfg, &cfg->rows[i], &none);
-        kw_config_value_deinit(&cfg->rows[i], &none);
+    for (const struct kw_config_row *row = cfg->rows; row < cfg->rows + cfg->row_count; row++) {
+        if (kw_config_peek(cfg, row).text) kw_config_replace(cfg, row, (struct kw_config_value){0});
     }
-    kw_config_scratch_deinit(&cfg->file);
-    kw_free(cfg->given);
-    kw_free(cfg->overridden);
+    kw_config_free(cfg->file);
     kw_free(cfg->path);
     kw_free(cfg);
 }
@@ -124,14 +124,11 @@ const char *kw_config_short_name(const struct kw_config_row *row) {
     return row->flags & KW_CONFIG_SHORT_NAME ? strchr(row->name, '-') + 1 : NULL;
 }
 
-static bool is_name(const char *known, const char *name, size_t len) {
-    return known && strlen(known) == len && strncasecmp(known, name, len) == 0;
-}
-
 const struct kw_config_row *kw_config_find(const struct kw_config *cfg, const char *name, size_t len) {
-    for (size_t i = 0; i < cfg->row_count; i++) {
-        const struct kw_config_row *row = &cfg->rows[i];
-        if (is_name(row->name, name, len) || is_name(kw_config_short_name(row), name, len)) return row;
+    const struct kw_arg wanted = {name, len};
+    for (const struct kw_config_row *row = cfg->rows; row < cfg->rows + cfg->row_count; row++) {
+        const char *short_name = kw_config_short_name(row);
+        if (kw_arg_is(&wanted, row->name) || (short_name && kw_arg_is(&wanted, short_name))) return row;
     }
     return NULL;
 }
@@ -139,11 +136,7 @@ const struct kw_config_row *kw_config_find(const struct kw_config *cfg, const ch
 bool kw_config_is_given(const struct kw_config *cfg, const char *name) {
     const struct kw_config_row *row = kw_config_find(cfg, name, strlen(name));
     KW_ASSERT(row);
-    return cfg->given[row - cfg->rows];
-}
-
-static int min_int(int a, int b) {
-    return a < b ? a : b;
+    return cfg->states[row - cfg->rows].given;
 }
 
 /* Returns the optimal string alignment distance: insertions, deletions, substitutions and adjacent transpositions. */
@@ -156,10 +149,10 @@ static int edit_distance(const char *a, int a_len, const char *b, int b_len) {
         current[0] = i;
         for (int j = 1; j <= b_len; j++) {
             int cost = strncasecmp(&a[i - 1], &b[j - 1], 1) != 0;
-            current[j] = min_int(min_int(previous[j] + 1, current[j - 1] + 1), previous[j - 1] + cost);
+            current[j] = MIN(MIN(previous[j] + 1, current[j - 1] + 1), previous[j - 1] + cost);
             bool swapped = i > 1 && j > 1 && strncasecmp(&a[i - 1], &b[j - 2], 1) == 0 &&
                            strncasecmp(&a[i - 2], &b[j - 1], 1) == 0;
-            if (swapped) current[j] = min_int(current[j], previous2[j - 2] + 1);
+            if (swapped) current[j] = MIN(current[j], previous2[j - 2] + 1);
         }
     }
     return row[a_len % 3][b_len];
@@ -168,7 +161,7 @@ static int edit_distance(const char *a, int a_len, const char *b, int b_len) {
 const char *kw_config_suggest(const struct kw_config *cfg, const char *name, size_t len) {
     if (len == 0 || len > NAME_MAX_LEN) return NULL;
     const char *nearest = NULL;
-    int best = min_int((int)len / 3 + 1, 4); /* suggest only names closer than this */
+    int best = MIN((int)len / 3 + 1, 4); /* suggest only names closer than this */
     for (size_t i = 0; i < cfg->row_count; i++) {
         const char *known = cfg->rows[i].name;
         int distance = edit_distance(name, (int)len, known, (int)strlen(known));
@@ -177,27 +170,4 @@ const char *kw_config_suggest(const struct kw_config *cfg, const char *name, siz
         nearest = known;
     }
     return nearest;
-}
-
-/* ---- scratch engines, which evaluate a file or string without changing the live settings ---- */
-
-int kw_config_scratch_init(struct kw_config_scratch *scratch, const struct kw_config *like) {
-    size_t size = 0;
-    for (size_t i = 0; i < like->row_count; i++) {
-        size_t end = like->rows[i].offset + kw_config_field_size(&like->rows[i]);
-        if (end > size) size = end;
-    }
-    *scratch = (struct kw_config_scratch){.settings = kw_calloc_try(1, size)};
-    if (!scratch->settings) return KW_ENOMEM;
-    scratch->cfg = new_try(like->rows, like->row_count, scratch->settings, true);
-    if (scratch->cfg) return 0;
-    kw_free(scratch->settings);
-    scratch->settings = NULL;
-    return KW_ENOMEM;
-}
-
-void kw_config_scratch_deinit(struct kw_config_scratch *scratch) {
-    kw_config_free(scratch->cfg);
-    kw_free(scratch->settings);
-    *scratch = (struct kw_config_scratch){0};
 }

@@ -11,8 +11,9 @@
 #include <stdio.h>
 
 #include "base/arg.h"
+#include "base/str.h"
 
-/* Input limits, in bytes unless noted otherwise. */
+/* Input limits, in bytes unless noted otherwise. They also bound the memory that the engine allocates. */
 #define KW_CONFIG_FILE_MAX          ((size_t)1024 * 1024)
 #define KW_CONFIG_LINE_MAX          ((size_t)64 * 1024)
 #define KW_CONFIG_VALUE_MAX         ((size_t)15 * 1024) /* one value or table entry: fits a line with every byte escaped */
@@ -87,7 +88,8 @@ struct kw_config;
 
 /*
  * Creates an engine for `rows` and `settings`, which are borrowed and must outlive it, and fills `settings` with the
- * defaults. Aborts on an invalid row or default, which is a programming error.
+ * defaults. Aborts on an invalid row or default, which is a programming error. Without `settings`, it is a scratch
+ * engine, which holds the values itself and skips the `validate` hooks.
  */
 struct kw_config *kw_config_new(const struct kw_config_row *rows, size_t row_count, void *settings);
 
@@ -102,7 +104,7 @@ void kw_config_bind(struct kw_config *cfg, void *apply_ctx);
 /*
  * Loads a file in redis.conf syntax: `directive value ...`, '#' comment lines, "..." with \n \xHH escapes, '...', CRLF
  * or LF. `include path` loads another file in place. A relative path starts at the including file's directory, and * ?
- * [] match several files, in name order. Later lines win. Returns 0, KW_EIO, KW_ENOMEM, KW_ELIMIT, KW_EUNKNOWN,
+ * [] match several files, in name order. Later lines win. Returns 0, KW_EIO, KW_ELIMIT, KW_EUNKNOWN,
  * KW_EINVALID or KW_ERANGE. After an error, the lines before the invalid one remain in effect.
  */
 int kw_config_load_file(struct kw_config *cfg, const char *path, struct kw_config_error *err);
@@ -133,7 +135,7 @@ const char *kw_config_path(const struct kw_config *cfg);
 /*
  * Implements CONFIG SET atomically; `args` holds name and value pairs. All values are validated first. If an `apply`
  * hook fails, the old values are restored and the hooks that already ran are called again. Error messages match
- * Redis's. Returns 0, KW_EUNKNOWN, KW_EINVALID (also for an immutable or duplicate directive), KW_ERANGE, KW_ENOMEM, or
+ * Redis's. Returns 0, KW_EUNKNOWN, KW_EINVALID (also for an immutable or duplicate directive), KW_ERANGE, KW_ELIMIT, or
  * the code that `apply` returned.
  */
 int kw_config_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t arg_count, struct kw_config_error *err);
@@ -153,8 +155,7 @@ int kw_config_get(const struct kw_config *cfg, const struct kw_arg *patterns, si
 /* Looks up a directive, ignoring case. Returns NULL if it is unknown. */
 const struct kw_config_row *kw_config_find(const struct kw_config *cfg, const char *name, size_t len);
 
-/* Returns true if a file, the command line, the environment or kw_config_set has set the directive, which must exist.
- */
+/* Returns true if a file, the command line, the environment or kw_config_set has set this known directive. */
 bool kw_config_is_given(const struct kw_config *cfg, const char *name);
 
 /*
@@ -178,7 +179,7 @@ void kw_config_each_changed(const struct kw_config *cfg, kw_config_change_fn *vi
 /*
  * Stores such a value after loading, without calling `apply`. As in kw_config_reload(), a line that has changed since
  * `in_file` wins. Ignores a directive that is unknown or immutable in this version. Returns 0, KW_EINVALID, KW_ERANGE
- * or KW_ENOMEM.
+ * or KW_ELIMIT.
  */
 int kw_config_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
                       const struct kw_arg *in_file, struct kw_config_error *err);
@@ -196,7 +197,7 @@ const char *kw_config_list_next(const char **cursor, size_t *len);
 
 /*
  * Calls `entry` for each entry of a TABLE value, in order. The fields are unquoted, NUL-terminated and valid only
- * during the call. Returns the first nonzero result of `entry`, KW_ENOMEM, or 0.
+ * during the call. Returns the first nonzero result of `entry`, KW_EINVALID for unbalanced quotes, or 0.
  */
 int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct kw_arg *fields, size_t count),
                          void *ctx);
@@ -208,19 +209,18 @@ int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct
  * lines are preserved. Other lines are updated, and settings without a line are appended after a marker.
  *
  * The file is replaced atomically (following symbolic links), so a failure leaves the old one intact: KW_EIO,
- * KW_ENOMEM, KW_ELIMIT, or KW_EINVALID if the file on disk is no longer valid. The mode and, if permitted, the owner
+ * KW_ELIMIT, or KW_EINVALID if the file on disk is no longer valid. The mode and, if permitted, the owner
  * are kept, but a file with secrets loses its "other" permissions. A new file is readable only by its owner. Blocks on
  * disk I/O.
  */
 int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_error *err);
 
 /*
- * Generates the rewritten text without writing to disk, and verifies that loading it yields the current values. *out is
- * NUL-terminated; free it with kw_free. `path` identifies the file in errors and anchors relative includes; NULL
- * rejects includes.
+ * Generates the rewritten text in memory, and verifies that loading it yields the current values. The caller
+ * frees `out`, even after an error. `path` identifies the file in errors and anchors includes; NULL rejects them.
  */
-int kw_config_rewrite_text(struct kw_config *cfg, const char *path, const char *old, size_t old_len, char **out,
-                           size_t *out_len, struct kw_config_error *err);
+int kw_config_rewrite_text(struct kw_config *cfg, const char *path, struct kw_arg old, struct kw_str *out,
+                           struct kw_config_error *err);
 
 /*
  * Replaces the entries of an immutable TABLE for the next CONFIG REWRITE. `lines` has one entry per line, with fields

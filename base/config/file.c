@@ -36,20 +36,14 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
 
 /* ---- one directive ---- */
 
-/* Formats the values for an error message, truncating them and redacting secrets. */
-static void format_values(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, char *buf,
-                          size_t size) {
+/* Formats the values for an error message, and truncates them. */
+static const char *format_values(const struct kw_arg *tokens, size_t count, char *buf, size_t size) {
     size_t used = 0;
     buf[0] = '\0';
-    if (kw_config_is_secret(row)) {
-        snprintf(buf, size, KW_SECRET_REDACTED);
-        return;
-    }
-    for (size_t i = 0; i < count && used < size; i++) {
-        int n = snprintf(buf + used, size - used, "%s%s", i ? " " : "", tokens[i].data);
-        used += (size_t)n;
-    }
+    for (size_t i = 0; i < count && used < size; i++)
+        used += (size_t)snprintf(buf + used, size - used, "%s%s", i ? " " : "", tokens[i].data);
     if (used >= size) memcpy(buf + size - 4, "...", 4);
+    return buf;
 }
 
 static int reject_unknown(const struct kw_config *cfg, const char *where, const char *prefix, const struct kw_arg *name,
@@ -67,21 +61,19 @@ int kw_config_load_directive(struct kw_config *cfg, const char *where, const cha
     const struct kw_config_row *row = kw_config_find(cfg, tokens[0].data, tokens[0].len);
     if (!row) return reject_unknown(cfg, where, option_prefix, &tokens[0], err);
 
-    bool *given = &cfg->given[row - cfg->rows];
-    bool merges = row->type == KW_CONFIG_TABLE && (*given || kw_config_table_keyed(row));
-    const char *base = merges ? kw_config_value_peek(cfg, row).text : "";
-    char why[KW_CONFIG_WHY_MAX], shown[64];
-    struct kw_config_value value;
-    int rc = kw_config_value_parse(row, tokens + 1, count - 1, base, !cfg->checking, &value, why, sizeof(why));
+    bool *given = &cfg->states[row - cfg->rows].given;
+    struct kw_config_parser parser = {row, .validates = cfg->validates};
+    if (*given || kw_config_is_keyed(row)) parser.base = kw_config_peek(cfg, row).text;
+    int rc = kw_config_parse(&parser, tokens + 1, count - 1);
     if (rc) {
-        format_values(row, tokens + 1, count - 1, shown, sizeof(shown));
+        char buf[64];
+        const char *shown =
+            kw_config_is_secret(row) ? KW_SECRET_REDACTED : format_values(tokens + 1, count - 1, buf, sizeof(buf));
         return kw_config_fail(err, rc, "%s: invalid value '%s' for '%s%s': %s", where, shown, option_prefix, row->name,
-                              why);
+                              parser.why);
     }
-    kw_config_value_swap(cfg, row, &value);
-    kw_config_value_deinit(row, &value);
+    kw_config_replace(cfg, row, parser.value);
     *given = true;
-    cfg->overridden[row - cfg->rows] |= cfg->overriding;
     return 0;
 }
 
@@ -106,23 +98,14 @@ static int include_one(struct kw_config *cfg, const struct source *source, const
     return load_path(cfg, path, source, err);
 }
 
-/* Resolves an include path against the including file. The caller frees the result. Returns NULL if out of memory. */
-static char *resolve(const struct source *source, const char *path) {
-    struct kw_config_text full = {0};
-    const char *slash = path[0] != '/' ? strrchr(source->path, '/') : NULL;
-    if (slash) kw_config_text_append(&full, source->path, (size_t)(slash - source->path) + 1);
-    kw_config_text_puts(&full, path);
-    return kw_config_text_take(&full);
-}
-
 static int include_matches(struct kw_config *cfg, const struct source *source, const char *where, const char *pattern,
                            struct kw_config_error *err) {
     glob_t found;
     int rc = glob(pattern, 0, NULL, &found);
     if (rc == GLOB_NOMATCH) return 0; /* an empty conf.d is not an error, as in Redis */
     if (rc)
-        return kw_config_fail(err, rc == GLOB_NOSPACE ? KW_ENOMEM : KW_EIO,
-                              "%s: cannot include '%.100s': the pattern cannot be expanded", where, pattern);
+        return kw_config_fail(err, KW_EIO, "%s: cannot include '%.100s': the pattern cannot be expanded", where,
+                              pattern);
     for (size_t i = 0; i < found.gl_pathc && rc == 0; i++) {
         rc = include_one(cfg, source, where, found.gl_pathv[i], err);
     }
@@ -136,36 +119,31 @@ static int include(struct kw_config *cfg, const struct source *source, const cha
     if (count != 2 || tokens[1].len == 0 || memchr(tokens[1].data, '\0', tokens[1].len)) {
         return kw_config_fail(err, KW_EINVALID, "%s: 'include' requires exactly one path", where);
     }
-    char *path = resolve(source, tokens[1].data);
-    if (!path) return kw_config_fail_nomem(err);
-    int rc = strpbrk(tokens[1].data, "*?[") ? include_matches(cfg, source, where, path, err)
-                                            : include_one(cfg, source, where, path, err);
-    kw_free(path);
+    struct kw_str path = {0};
+    const char *slash = tokens[1].data[0] != '/' ? strrchr(source->path, '/') : NULL;
+    if (slash) kw_str_append(&path, source->path, (size_t)(slash - source->path) + 1);
+    kw_str_append_text(&path, tokens[1].data);
+    int rc = strpbrk(tokens[1].data, "*?[") ? include_matches(cfg, source, where, path.data, err)
+                                            : include_one(cfg, source, where, path.data, err);
+    kw_str_deinit(&path);
     return rc;
 }
 
 /* ---- lines and files ---- */
 
-static int load_line(struct kw_config *cfg, const struct source *source, const char *where, const char *line,
-                     size_t len, struct kw_config_error *err) {
-    while (len > 0 && strchr(" \t\r", *line)) {
-        if (*line == '\0') break;
-        line++;
-        len--;
-    }
-    if (len == 0 || *line == '#') return 0;
-    if (len > KW_CONFIG_LINE_MAX)
+static int load_line(struct kw_config *cfg, const struct source *source, const char *where, struct kw_arg line,
+                     struct kw_config_error *err) {
+    if (line.len == 0 || line.data[0] == '#') return 0;
+    if (line.len > KW_CONFIG_LINE_MAX)
         return kw_config_fail(err, KW_ELIMIT, "%s: line longer than %zu bytes", where, KW_CONFIG_LINE_MAX);
-    struct kw_config_tokens tokens;
-    int rc = kw_config_tokens_split(&tokens, line, len);
-    if (rc == KW_ENOMEM) {
-        kw_config_fail_nomem(err);
-    } else if (rc) {
-        kw_config_fail(err, rc, "%s: unbalanced quotes, or no space after a closing quote", where);
-    } else if (tokens.count > 0 && strcasecmp(tokens.items[0].data, "include") == 0) {
-        rc = include(cfg, source, where, tokens.items, tokens.count, err);
-    } else if (tokens.count > 0) {
-        rc = kw_config_load_directive(cfg, where, "", tokens.items, tokens.count, err);
+    struct kw_args tokens = {0};
+    int rc = 0;
+    if (!kw_config_tokens_split(&tokens, line)) {
+        rc = kw_config_fail(err, KW_EINVALID, "%s: unbalanced quotes, or no space after a closing quote", where);
+    } else if (tokens.argc > 0 && strcasecmp(tokens.argv[0].data, "include") == 0) {
+        rc = include(cfg, source, where, tokens.argv, tokens.argc, err);
+    } else if (tokens.argc > 0) {
+        rc = kw_config_load_directive(cfg, where, "", tokens.argv, tokens.argc, err);
     }
     kw_config_tokens_deinit(&tokens);
     return rc;
@@ -179,33 +157,27 @@ static int load_lines(struct kw_config *cfg, const struct source *source, const 
         return kw_config_fail(err, KW_ELIMIT, "%.200s: larger than %zu bytes", source->name, KW_CONFIG_FILE_MAX);
     size_t skip = kw_starts_with(text, text_len, KW_CONFIG_BOM) ? strlen(KW_CONFIG_BOM) : 0;
     for (struct kw_arg rest = {text + skip, text_len - skip}; rc == 0 && rest.len > 0;) {
-        struct kw_arg line = kw_arg_cut(&rest, '\n');
         char where[WHERE_MAX];
         snprintf(where, sizeof(where), "%.250s:%zu", source->name, ++number);
-        rc = load_line(cfg, source, where, line.data, line.len, err);
+        rc = load_line(cfg, source, where, kw_config_skip_indent(kw_arg_cut(&rest, '\n')), err);
     }
     return rc;
 }
 
 int kw_config_read_fd(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err) {
-    struct kw_config_text all = {0};
-    char chunk[16 * 1024];
-    int rc = 0;
-    for (ssize_t n = sizeof(chunk); rc == 0 && n == sizeof(chunk);) {
-        n = kw_file_read_fd(fd, chunk, sizeof(chunk));
-        if (n < 0) rc = kw_config_fail(err, KW_EIO, "cannot read '%.200s': %s", name, strerror(errno));
-        if (n > 0) kw_config_text_append(&all, chunk, (size_t)n);
-        if (all.len > KW_CONFIG_FILE_MAX)
-            rc = kw_config_fail(err, KW_ELIMIT, "'%.200s' is larger than %zu bytes", name, KW_CONFIG_FILE_MAX);
-    }
-    explicit_bzero(chunk, sizeof(chunk));
-    if (rc) {
-        kw_config_text_deinit(&all);
+    char *text = kw_malloc(KW_CONFIG_FILE_MAX + 1); /* a buffer that grows would leave copies of secrets behind */
+    ssize_t got = kw_file_read_fd(fd, text, KW_CONFIG_FILE_MAX + 1);
+    if (got < 0 || (size_t)got > KW_CONFIG_FILE_MAX) {
+        int rc = got < 0
+                     ? kw_config_fail(err, KW_EIO, "cannot read '%.200s': %s", name, strerror(errno))
+                     : kw_config_fail(err, KW_ELIMIT, "'%.200s' is larger than %zu bytes", name, KW_CONFIG_FILE_MAX);
+        kw_free(text);
         return rc;
     }
-    *len = all.len;
-    *data = kw_config_text_take(&all);
-    return *data ? 0 : kw_config_fail_nomem(err);
+    text[got] = '\0';
+    *data = text;
+    *len = (size_t)got;
+    return 0;
 }
 
 static int load_path(struct kw_config *cfg, const char *path, const struct source *from, struct kw_config_error *err) {
@@ -219,11 +191,11 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
         return KW_EIO;
     }
     (*source.files)++;
-    char *data;
-    size_t len;
+    char *data = NULL;
+    size_t len = 0;
     int rc = kw_config_read_fd(fd, path, &data, &len, err);
     close(fd);
-    if (rc) return rc;
+    if (!data) return rc;
     rc = load_lines(cfg, &source, data, len, err);
     explicit_bzero(data, len);
     kw_free(data);

@@ -8,67 +8,52 @@
 
 enum { HELP_INDENT = 6, HELP_COLUMNS = 80 };
 
-static void print_number(char *buf, size_t size, const struct kw_config_row *row, long long value) {
+static void append_number(struct kw_str *out, const struct kw_config_row *row, long long value) {
     if (row->type == KW_CONFIG_BYTES) {
-        kw_config_format_bytes(value, buf, size);
+        kw_str_append_text(out, kw_config_format_bytes(value, (char[KW_CONFIG_NUMBER_SIZE]){0}));
     } else {
-        snprintf(buf, size, row->flags & KW_CONFIG_OCTAL ? "%llo" : "%lld", value);
+        kw_str_printf(out, row->flags & KW_CONFIG_OCTAL ? "%llo" : "%lld", value);
     }
 }
 
-static void describe_range(const struct kw_config_row *row, char *buf, size_t size) {
-    char low[32], high[32];
-    long long min, max;
-    kw_config_range(row, &min, &max);
+static void describe_range(const struct kw_config_row *row, struct kw_str *out) {
     const char *kind = row->type == KW_CONFIG_BYTES ? "size" : (row->flags & KW_CONFIG_OCTAL ? "octal" : "integer");
-    if (kw_duration_unit(row->unit)) kind = "duration";
-    print_number(low, sizeof(low), row, min);
-    print_number(high, sizeof(high), row, max);
-    if (max == LLONG_MAX) {
-        snprintf(buf, size, "%s, %s or more", kind, low);
-    } else {
-        snprintf(buf, size, "%s, %s to %s", kind, low, high);
-    }
+    bool has_max = kw_config_max(row) < LLONG_MAX;
+    kw_str_printf(out, "%s, ", kw_duration_unit(row->unit) ? "duration" : kind);
+    append_number(out, row, row->min);
+    kw_str_append_text(out, has_max ? " to " : " or more");
+    if (has_max) append_number(out, row, row->max);
 }
 
 /* Describes the fields of a table entry: "<normal|pubsub> <size> <size> <integer>". */
-static void describe_shape(const struct kw_config_row *row, char *buf, size_t size) {
-    size_t used = 0;
-    buf[0] = '\0';
-    if (!row->shape) {
-        snprintf(buf, size, "arguments; may be repeated");
-        return;
+static void describe_shape(const struct kw_config_row *row, struct kw_str *out) {
+    static const char *const fields[] = {
+        ['b'] = "size", ['d'] = "seconds", ['e'] = "", ['i'] = "integer", ['s'] = "text"};
+    for (size_t i = 0; row->shape && row->shape[i]; i++) {
+        kw_str_append_text(out, i ? " <" : "<");
+        if (row->shape[i] == 'e') kw_config_append_names(out, row, "|");
+        kw_str_printf(out, "%s>", fields[(unsigned char)row->shape[i]]);
     }
-    for (const char *letter = row->shape; *letter && used < size; letter++) {
-        char names[200] = "text";
-        if (*letter == 'e') kw_config_names_join(row->names, "|", names, sizeof(names));
-        const char *field = *letter == 'b' ? "size" : *letter == 'i' ? "integer" : *letter == 'd' ? "seconds" : names;
-        int n = snprintf(buf + used, size - used, "%s<%s>", used ? " " : "", field);
-        used += (size_t)n;
-    }
-    if (used < size) snprintf(buf + used, size - used, "; may be repeated");
+    kw_str_printf(out, "%s; may be repeated", row->shape ? "" : "arguments");
 }
 
-void kw_config_describe_type(const struct kw_config_row *row, char *buf, size_t size) {
+void kw_config_describe_type(const struct kw_config_row *row, struct kw_str *out) {
     switch (row->type) {
-    case KW_CONFIG_BOOL: snprintf(buf, size, "yes or no"); break;
+    case KW_CONFIG_BOOL: kw_str_append_text(out, "yes or no"); break;
     case KW_CONFIG_INT:
-    case KW_CONFIG_BYTES: describe_range(row, buf, size); break;
-    case KW_CONFIG_ENUM: kw_config_names_join(row->names, ", ", buf, size); break;
-    case KW_CONFIG_STRING: snprintf(buf, size, "text"); break;
-    case KW_CONFIG_SECRET: snprintf(buf, size, "text, secret"); break;
-    case KW_CONFIG_LIST: snprintf(buf, size, "list, separated by spaces or commas"); break;
-    case KW_CONFIG_TABLE: describe_shape(row, buf, size); break;
+    case KW_CONFIG_BYTES: describe_range(row, out); break;
+    case KW_CONFIG_ENUM: kw_config_append_names(out, row, ", "); break;
+    case KW_CONFIG_STRING: kw_str_append_text(out, "text"); break;
+    case KW_CONFIG_SECRET: kw_str_append_text(out, "text, secret"); break;
+    case KW_CONFIG_LIST: kw_str_append_text(out, "list, separated by spaces or commas"); break;
+    case KW_CONFIG_TABLE: describe_shape(row, out); break;
     }
 }
 
 void kw_config_print_default(const struct kw_config_row *row, const char *separator, FILE *to) {
-    for (const char *c = row->value; *c; c++) {
-        if (*c == '\n') {
-            fputs(separator, to);
-        } else {
-            fputc(*c, to);
-        }
+    for (struct kw_arg rest = kw_arg_of(row->value); rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        fprintf(to, "%.*s%s", (int)line.len, line.data, rest.len > 0 ? separator : "");
     }
 }
 
@@ -86,11 +71,12 @@ void kw_config_print_paragraph(const char *text, int indent, size_t columns, FIL
 }
 
 void kw_config_help(const struct kw_config *cfg, FILE *to) {
-    char type[512];
     for (size_t i = 0; i < cfg->row_count; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
-        kw_config_describe_type(row, type, sizeof(type));
-        fprintf(to, "  --%s <%s>%s%s\n", row->name, type, row->unit ? " " : "", row->unit ? row->unit : "");
+        struct kw_str type = {0};
+        kw_config_describe_type(row, &type);
+        fprintf(to, "  --%s <%s>%s%s\n", row->name, type.data, row->unit ? " " : "", row->unit ? row->unit : "");
+        kw_str_deinit(&type);
         kw_config_print_paragraph(row->help, HELP_INDENT, HELP_COLUMNS, to);
         fprintf(to, "%*s(default: %s", HELP_INDENT, "", row->value[0] ? "" : "unset");
         kw_config_print_default(row, "; ", to);

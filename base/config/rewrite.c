@@ -4,8 +4,7 @@
  * there, because they are new or an include overrides them, are appended after a marker. A second load must yield
  * exactly the current values. If an existing line conflicts, another round drops it and appends its setting.
  *
- * Rewriting fails, before anything is written, if memory runs out, the old file is no longer valid, or the result
- * exceeds the file limits.
+ * Rewriting fails, before anything is written, if the old file is no longer valid or the result exceeds the limits.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -23,121 +22,63 @@
 #define ROUNDS_MAX 4
 
 struct row_state {
-    bool seen;                     /* the file has a line for it */
-    bool drop;                     /* omit its lines and append it instead */
-    struct kw_config_text emitted; /* TABLE: the entries that have a line already */
+    bool seen;             /* the file has a line for it */
+    bool drop;             /* omit its lines and append it instead */
+    struct kw_str emitted; /* TABLE: the entries that have a line already */
 };
 
 struct rewrite {
-    struct kw_config *cfg; /* borrowed */
-    const char *path;      /* borrowed; NULL rejects includes */
-    struct kw_config_text out;
+    struct kw_config *cfg;  /* borrowed */
+    const char *path;       /* borrowed; NULL rejects includes */
+    struct kw_str *out;     /* borrowed */
     struct row_state *rows; /* owned; one per row */
     bool marker;            /* the file has the marker line */
 };
 
-/* ---- scratch ---- */
-
-/* Loads the output so far into a scratch engine. On error there is nothing to free. */
-static int scratch_load(struct kw_config_scratch *scratch, struct rewrite *rw, struct kw_config_error *err) {
-    if (rw->out.failed || kw_config_scratch_init(scratch, rw->cfg)) return kw_config_fail_nomem(err);
-    struct kw_config_error why = {""};
-    const char *text = rw->out.data ? rw->out.data : "";
-    int rc = kw_config_load_text_at(scratch->cfg, rw->path ? rw->path : "rewritten", rw->path, text, rw->out.len, &why);
-    if (rc == 0) return 0;
-    kw_config_scratch_deinit(scratch);
-    return kw_config_fail(err, rc, "cannot rewrite the configuration file: %s", why.text);
-}
-
-static bool value_matches(const struct rewrite *rw, const struct kw_config *other, const struct kw_config_row *row) {
-    struct kw_config_value ours = kw_config_value_peek(rw->cfg, row), theirs = kw_config_value_peek(other, row);
-    return kw_config_value_equal(row, &ours, &theirs);
-}
-
 /* ---- generating lines ---- */
 
-static void emit_list(struct kw_config_text *out, const char *value) {
-    const char *cursor = value, *token;
-    size_t len;
-    bool any = false;
-    while ((token = kw_config_list_next(&cursor, &len))) {
-        kw_config_text_append(out, " ", 1);
-        kw_config_text_token(out, token, len);
-        any = true;
-    }
-    if (!any) kw_config_text_puts(out, " \"\"");
-}
-
-/* Writes `name value` without the newline. Not for tables. */
-static void emit_setting(struct rewrite *rw, const struct kw_config_row *row) {
+/* Writes `name value` and the line ending. Not for tables. */
+static void emit_setting(struct rewrite *rw, const struct kw_config_row *row, const char *ending) {
     KW_ASSERT(row->type != KW_CONFIG_TABLE);
-    struct kw_config_value value = kw_config_value_peek(rw->cfg, row);
-    char number[32];
-    kw_config_text_puts(&rw->out, row->name);
-    if (row->type == KW_CONFIG_LIST) {
-        emit_list(&rw->out, value.text);
-        return;
-    }
-    kw_config_text_append(&rw->out, " ", 1);
-    if (kw_config_is_text(row)) {
-        kw_config_text_token(&rw->out, value.text, strlen(value.text));
-    } else if (row->type == KW_CONFIG_BYTES) {
-        kw_config_format_bytes(value.number, number, sizeof(number));
-        kw_config_text_puts(&rw->out, number);
-    } else {
-        char *text = kw_config_value_format(row, &value);
-        if (text) kw_config_text_puts(&rw->out, text);
-        rw->out.failed = rw->out.failed || !text;
-        kw_free(text);
-    }
+    struct kw_config_value value = kw_config_peek(rw->cfg, row);
+    char number[KW_CONFIG_NUMBER_SIZE];
+    struct kw_arg rest = kw_arg_of(row->type == KW_CONFIG_BYTES ? kw_config_format_bytes(value.number, number)
+                                                                : kw_config_value_format(row, value, number));
+    kw_str_append_text(rw->out, row->name);
+    do { /* only a list has several tokens */
+        kw_str_append_text(rw->out, " ");
+        kw_config_append_token(rw->out, kw_arg_cut(&rest, row->type == KW_CONFIG_LIST ? ' ' : '\0'));
+    } while (rest.len > 0);
+    kw_str_append_text(rw->out, ending);
 }
 
 /* Writes one entry of a table, with sizes such as "64mb". */
-static void emit_entry(struct rewrite *rw, const struct kw_config_row *row, struct kw_arg entry) {
-    KW_ASSERT(row->type == KW_CONFIG_TABLE);
-    struct kw_config_tokens tokens;
-    kw_config_text_puts(&rw->out, row->name);
-    if (kw_config_tokens_split(&tokens, entry.data, entry.len)) {
-        rw->out.failed = true; /* a canonical entry can always be split, so memory was exhausted */
-        return;
+static void emit_entry(struct rewrite *rw, const struct kw_config_row *row, struct kw_arg entry, const char *ending) {
+    struct kw_args fields = {0};
+    bool balanced = kw_config_tokens_split(&fields, entry);
+    KW_ASSERT(row->type == KW_CONFIG_TABLE && balanced);
+    kw_str_append_text(rw->out, row->name);
+    for (size_t i = 0; i < fields.argc; i++) {
+        char number[KW_CONFIG_NUMBER_SIZE];
+        long long bytes;
+        bool is_size = row->shape && row->shape[i] == 'b' && kw_arg_int(&fields.argv[i], &bytes);
+        kw_str_append_text(rw->out, " ");
+        kw_config_append_token(rw->out, is_size ? kw_arg_of(kw_config_format_bytes(bytes, number)) : fields.argv[i]);
     }
-    for (size_t i = 0; i < tokens.count; i++) {
-        const struct kw_arg *token = &tokens.items[i];
-        char number[32];
-        long long value;
-        kw_config_text_append(&rw->out, " ", 1);
-        if (row->shape && row->shape[i] == 'b' && kw_config_parse_bytes(token->data, token->len, &value)) {
-            kw_config_format_bytes(value, number, sizeof(number));
-            kw_config_text_puts(&rw->out, number);
-        } else {
-            kw_config_text_token(&rw->out, token->data, token->len);
-        }
-    }
-    kw_config_tokens_deinit(&tokens);
+    kw_str_append_text(rw->out, ending);
+    kw_config_tokens_deinit(&fields);
 }
 
 /* ---- the old file's lines ---- */
 
-static void append_line(struct kw_config_text *out, struct kw_arg line) {
-    kw_config_text_append(out, line.data, line.len);
-    kw_config_text_append(out, "\n", 1);
+static void append_line(struct kw_str *out, struct kw_arg line) {
+    kw_str_append(out, line.data, line.len);
+    kw_str_append_text(out, "\n");
 }
 
-/* Terminates a new line with the same line ending as the `line` that it replaces. */
-static void end_line(struct rewrite *rw, struct kw_arg line) {
-    kw_config_text_puts(&rw->out, line.len > 0 && line.data[line.len - 1] == '\r' ? "\r\n" : "\n");
-}
-
-static void rewrite_setting(struct rewrite *rw, const struct kw_config_row *row, struct row_state *state,
-                            const struct kw_config_value *value, struct kw_arg line) {
-    struct kw_config_value now = kw_config_value_peek(rw->cfg, row);
-    if (state->seen) return;
-    if (value && kw_config_value_equal(row, value, &now)) {
-        append_line(&rw->out, line);
-        return;
-    }
-    emit_setting(rw, row);
-    end_line(rw, line);
+/* A new line has the same line ending as the one that it replaces. */
+static const char *ending_of(struct kw_arg line) {
+    return line.len > 0 && line.data[line.len - 1] == '\r' ? "\r\n" : "\n";
 }
 
 static bool has_entry(const char *table, struct kw_arg entry) {
@@ -148,128 +89,91 @@ static bool has_entry(const char *table, struct kw_arg entry) {
 /* Keeps a line if all of its entries are unchanged. Otherwise writes each remaining entry on a separate line. */
 static void rewrite_entries(struct rewrite *rw, const struct kw_config_row *row, struct row_state *state,
                             const char *entries, struct kw_arg line) {
-    const char *now = kw_config_value_peek(rw->cfg, row).text;
+    const char *now = kw_config_peek(rw->cfg, row).text;
     bool all = entries[0] != '\0' || !state->seen;
     for (struct kw_arg rest = kw_arg_of(entries); all && rest.len > 0;) {
         struct kw_arg entry = kw_arg_cut(&rest, '\n');
         all = has_entry(now, entry) && !kw_config_table_find(state->emitted.data, entry).data;
     }
-    if (all) append_line(&rw->out, line);
+    if (all) append_line(rw->out, line);
     for (struct kw_arg rest = kw_arg_of(entries); rest.len > 0;) {
         struct kw_arg found = kw_config_table_find(now, kw_arg_cut(&rest, '\n'));
         if (!found.data) continue;
-        if (!all && !kw_config_table_find(state->emitted.data, found).data) {
-            emit_entry(rw, row, found);
-            end_line(rw, line);
-        }
+        if (!all && !kw_config_table_find(state->emitted.data, found).data) emit_entry(rw, row, found, ending_of(line));
         append_line(&state->emitted, found);
     }
 }
 
-static void rewrite_directive(struct rewrite *rw, const struct kw_config_row *row,
-                              const struct kw_config_tokens *tokens, struct kw_arg line) {
-    KW_ASSERT(tokens->count > 0);
+static void rewrite_directive(struct rewrite *rw, const struct kw_config_row *row, const struct kw_args *tokens,
+                              struct kw_arg line) {
+    KW_ASSERT(tokens->argc > 0);
     struct row_state *state = &rw->rows[row - rw->cfg->rows];
-    char why[KW_CONFIG_WHY_MAX];
-    struct kw_config_value value;
-    if (state->drop) return;
-    int rc = kw_config_value_parse(row, tokens->items + 1, tokens->count - 1, "", false, &value, why, sizeof(why));
-    if (rc == KW_ENOMEM) {
-        rw->out.failed = true;
-        return;
-    }
-    if (row->type != KW_CONFIG_TABLE) {
-        rewrite_setting(rw, row, state, rc ? NULL : &value, line);
-    } else if (rc) {
-        append_line(&rw->out, line); /* invalid: loading the text will report it */
+    struct kw_config_parser parser = {.row = row};
+    bool is_table = row->type == KW_CONFIG_TABLE;
+    if (state->drop || (state->seen && !is_table)) return;
+    bool valid = kw_config_parse(&parser, tokens->argv + 1, tokens->argc - 1) == 0;
+    if (is_table && valid) {
+        rewrite_entries(rw, row, state, parser.value.text, line);
+    } else if (is_table || (valid && kw_config_value_equal(parser.value, kw_config_peek(rw->cfg, row)))) {
+        append_line(rw->out, line); /* up to date, or an invalid entry, which loading the text will report */
     } else {
-        rewrite_entries(rw, row, state, value.text, line);
+        emit_setting(rw, row, ending_of(line));
     }
     state->seen = true;
-    kw_config_value_deinit(row, &value);
+    kw_config_value_deinit(&parser.value);
 }
 
 static void rewrite_line(struct rewrite *rw, struct kw_arg line) {
-    const char *start = line.data, *end = line.data + line.len;
-    while (start < end && (*start == ' ' || *start == '\t' || *start == '\r')) start++;
-    if (start == end || *start == '#') {
-        rw->marker |= kw_starts_with(start, (size_t)(end - start), MARKER);
-        append_line(&rw->out, line);
-        return;
-    }
-    struct kw_config_tokens tokens;
-    int rc = kw_config_tokens_split(&tokens, start, (size_t)(end - start));
-    if (rc == KW_ENOMEM) rw->out.failed = true;
+    struct kw_arg text = kw_config_skip_indent(line);
+    struct kw_args tokens = {0};
     const struct kw_config_row *row = NULL;
-    if (rc == 0 && tokens.count > 0) row = kw_config_find(rw->cfg, tokens.items[0].data, tokens.items[0].len);
+    rw->marker |= kw_starts_with(text.data, text.len, MARKER);
+    if (kw_config_tokens_split(&tokens, text) && tokens.argc > 0)
+        row = kw_config_find(rw->cfg, tokens.argv[0].data, tokens.argv[0].len);
     if (row) {
         rewrite_directive(rw, row, &tokens, line);
     } else {
-        append_line(&rw->out, line); /* an include, or an invalid line, which loading the text will report */
+        append_line(rw->out, line); /* a comment, an include, or an invalid line, which loading the text will report */
     }
     kw_config_tokens_deinit(&tokens);
 }
 
-static void rewrite_lines(struct rewrite *rw, const char *old, size_t old_len) {
-    size_t skip = kw_starts_with(old, old_len, KW_CONFIG_BOM) ? strlen(KW_CONFIG_BOM) : 0;
-    kw_config_text_deinit(&rw->out);
+static void rewrite_lines(struct rewrite *rw, struct kw_arg old) {
+    size_t skip = kw_starts_with(old.data, old.len, KW_CONFIG_BOM) ? strlen(KW_CONFIG_BOM) : 0;
+    kw_str_clear(rw->out);
     rw->marker = false;
-    for (size_t i = 0; i < rw->cfg->row_count; i++) {
-        rw->rows[i].seen = false;
-        kw_config_text_deinit(&rw->rows[i].emitted);
-    }
-    kw_config_text_append(&rw->out, old, skip);
-    for (struct kw_arg rest = {old + skip, old_len - skip}; !rw->out.failed && rest.len > 0;)
+    for (size_t i = 0; i < rw->cfg->row_count; i++) rw->rows[i].seen = false;
+    kw_str_append(rw->out, old.data, skip);
+    for (struct kw_arg rest = {old.data + skip, old.len - skip}; rest.len > 0;)
         rewrite_line(rw, kw_arg_cut(&rest, '\n'));
-    for (size_t i = 0; i < rw->cfg->row_count; i++) rw->out.failed = rw->out.failed || rw->rows[i].emitted.failed;
+    for (size_t i = 0; i < rw->cfg->row_count; i++) kw_str_deinit(&rw->rows[i].emitted);
 }
 
 /* ---- settings without a line ---- */
 
-static void append_marker(struct rewrite *rw) {
-    if (rw->marker) return;
-    if (rw->out.len > 0) kw_config_text_append(&rw->out, "\n", 1);
-    kw_config_text_puts(&rw->out, MARKER "\n");
-    rw->marker = true;
-}
-
-/* Returns the entries of `now` that are missing or different in `base`. The caller frees it. NULL if out of memory. */
-static char *missing_entries(const char *now, const char *base) {
-    struct kw_config_text missing = {0};
-    for (struct kw_arg rest = kw_arg_of(now); rest.len > 0;) {
-        struct kw_arg entry = kw_arg_cut(&rest, '\n');
-        if (!has_entry(base, entry)) append_line(&missing, entry);
-    }
-    return kw_config_text_take(&missing);
-}
-
 /* Appends lines that turn the file's table into the current one. Returns true if they must clear the table first. */
 static bool append_table(struct rewrite *rw, const struct kw_config_row *row, const struct kw_config *file) {
-    const char *now = kw_config_value_peek(rw->cfg, row).text;
     KW_ASSERT(file);
-    bool merges = kw_config_table_keyed(row) || file->given[row - rw->cfg->rows];
-    const char *base = merges ? kw_config_value_peek(file, row).text : "";
-    char why[KW_CONFIG_WHY_MAX];
-    struct kw_config_value merged = {0};
-    bool suffices = false;
-    char *missing = missing_entries(now, base);
-    if (!missing) rw->out.failed = true;
-    if (missing && missing[0] != '\0') {
-        int rc = kw_config_value_parse_text(row, missing, strlen(missing), base, false, &merged, why, sizeof(why));
-        rw->out.failed = rw->out.failed || rc == KW_ENOMEM;
-        suffices = rc == 0 && strcmp(merged.text, now) == 0;
-        kw_config_value_deinit(row, &merged);
+    const char *now = kw_config_peek(rw->cfg, row).text;
+    struct kw_config_parser merged = {.row = row};
+    if (kw_config_is_keyed(row) || file->states[row - file->rows].given) merged.base = kw_config_peek(file, row).text;
+    struct kw_str missing = {0};
+    for (struct kw_arg rest = kw_arg_of(now); rest.len > 0;) {
+        struct kw_arg entry = kw_arg_cut(&rest, '\n');
+        if (!has_entry(merged.base, entry)) append_line(&missing, entry);
     }
-    if (!suffices) {
-        kw_config_text_puts(&rw->out, row->name);
-        kw_config_text_puts(&rw->out, " \"\"\n");
-    }
-    for (struct kw_arg rest = kw_arg_of(suffices ? missing : now); rest.len > 0;) {
-        emit_entry(rw, row, kw_arg_cut(&rest, '\n'));
-        kw_config_text_append(&rw->out, "\n", 1);
-    }
-    kw_free(missing);
+    bool suffices = missing.data && kw_config_parse_text(&merged, kw_arg_of(missing.data)) == 0 &&
+                    strcmp(merged.value.text, now) == 0;
+    if (!suffices) kw_str_printf(rw->out, "%s \"\"\n", row->name);
+    for (struct kw_arg rest = kw_arg_of(suffices ? missing.data : now); rest.len > 0;)
+        emit_entry(rw, row, kw_arg_cut(&rest, '\n'), "\n");
+    kw_config_value_deinit(&merged.value);
+    kw_str_deinit(&missing);
     return !suffices;
+}
+
+static bool value_matches(const struct rewrite *rw, const struct kw_config *file, const struct kw_config_row *row) {
+    return kw_config_value_equal(kw_config_peek(rw->cfg, row), kw_config_peek(file, row));
 }
 
 /* Appends every setting that differs in `file`, the output so far. Returns true if conflicts require a retry. */
@@ -277,67 +181,64 @@ static bool append_missing(struct rewrite *rw, const struct kw_config *file) {
     bool retry = false;
     for (size_t i = 0; i < rw->cfg->row_count; i++) {
         const struct kw_config_row *row = &rw->cfg->rows[i];
-        struct row_state *state = &rw->rows[i];
         if (value_matches(rw, file, row)) continue;
-        bool conflicts = state->seen;
-        append_marker(rw);
+        if (!rw->marker) kw_str_printf(rw->out, "%s" MARKER "\n", rw->out->len > 0 ? "\n" : "");
+        rw->marker = true;
+        bool conflicts = rw->rows[i].seen;
         if (row->type == KW_CONFIG_TABLE) {
             conflicts = append_table(rw, row, file) && conflicts;
         } else {
-            emit_setting(rw, row);
-            kw_config_text_append(&rw->out, "\n", 1);
+            emit_setting(rw, row, "\n");
         }
-        if (conflicts) state->drop = retry = true;
+        if (conflicts) rw->rows[i].drop = retry = true;
     }
     return retry;
 }
 
 /* ---- rounds ---- */
 
-/* Runs one round. Sets *done if rw->out yields exactly the current values. */
-static int rewrite_round(struct rewrite *rw, const char *old, size_t old_len, bool last, bool *done,
-                         struct kw_config_error *err) {
-    struct kw_config_scratch scratch = {0};
-    rewrite_lines(rw, old, old_len);
-    int rc = scratch_load(&scratch, rw, err);
-    if (rc) return rc;
-    bool retry = append_missing(rw, scratch.cfg);
-    kw_config_scratch_deinit(&scratch);
-    *done = false;
-    if (retry && !last) return 0;
+/* Replaces the scratch engine `*file` with one that has loaded the output so far. */
+static int load_output(const struct rewrite *rw, struct kw_config **file, struct kw_config_error *err) {
+    struct kw_config_error why;
+    kw_config_free(*file);
+    *file = kw_config_new(rw->cfg->rows, rw->cfg->row_count, NULL);
+    int rc =
+        kw_config_load_text_at(*file, rw->path ? rw->path : "rewritten", rw->path, rw->out->data, rw->out->len, &why);
+    return rc ? kw_config_fail(err, rc, "cannot rewrite the configuration file: %s", why.text) : 0;
+}
 
-    rc = scratch_load(&scratch, rw, err);
-    if (rc) return rc;
-    for (size_t i = 0; i < rw->cfg->row_count; i++) {
-        if (value_matches(rw, scratch.cfg, &rw->cfg->rows[i])) continue;
+int kw_config_rewrite_text(struct kw_config *cfg, const char *path, struct kw_arg old, struct kw_str *out,
+                           struct kw_config_error *err) {
+    struct rewrite rw = {cfg, path, out, .rows = kw_calloc(cfg->row_count, sizeof(*rw.rows))};
+    struct kw_config *file = NULL;
+    int rc, rounds = 0;
+    do {
+        rewrite_lines(&rw, old);
+        rc = load_output(&rw, &file, err);
+    } while (rc == 0 && append_missing(&rw, file) && ++rounds < ROUNDS_MAX);
+    if (rc == 0) rc = load_output(&rw, &file, err);
+    for (const struct kw_config_row *row = cfg->rows; rc == 0 && row < cfg->rows + cfg->row_count; row++) {
+        if (value_matches(&rw, file, row)) continue;
         rc = kw_config_fail(err, KW_EINVALID,
                             "cannot rewrite the configuration file: the value of '%s' would not be preserved",
-                            rw->cfg->rows[i].name);
+                            row->name);
     }
-    kw_config_scratch_deinit(&scratch);
-    *done = rc == 0;
+    kw_config_free(file);
+    kw_free(rw.rows);
     return rc;
 }
 
-int kw_config_rewrite_text(struct kw_config *cfg, const char *path, const char *old, size_t old_len, char **out,
-                           size_t *out_len, struct kw_config_error *err) {
-    struct rewrite rw = {.cfg = cfg, .path = path};
-    rw.rows = kw_calloc_try(cfg->row_count, sizeof(*rw.rows));
-    if (!rw.rows) return kw_config_fail_nomem(err);
-    int rc = 0;
-    bool done = false;
-    for (int round = 1; round <= ROUNDS_MAX && rc == 0 && !done; round++) {
-        rc = rewrite_round(&rw, old, old_len, round == ROUNDS_MAX, &done, err);
+void kw_config_table_replace(struct kw_config *cfg, const char *name, const char *lines) {
+    const struct kw_config_row *row = kw_config_find(cfg, name, strlen(name));
+    struct kw_str table = {0};
+    KW_ASSERT(row);
+    while (*lines) {
+        size_t len = strcspn(lines, " \n");
+        kw_config_append_token(&table, (struct kw_arg){lines, len});
+        lines += len;
+        if (*lines && *++lines) kw_str_append(&table, lines - 1, 1);
     }
-    for (size_t i = 0; i < cfg->row_count; i++) kw_config_text_deinit(&rw.rows[i].emitted);
-    kw_free(rw.rows);
-    if (rc) {
-        kw_config_text_deinit(&rw.out);
-        return rc;
-    }
-    *out_len = rw.out.len;
-    *out = kw_config_text_take(&rw.out);
-    return *out ? 0 : kw_config_fail_nomem(err);
+    kw_config_replace(cfg, row, (struct kw_config_value){.text = table.data ? table.data : kw_strdup("")});
 }
 
 /* ---- the file on disk ---- */
@@ -352,16 +253,10 @@ static int save(const char *path, struct stat *like, bool holds_secret, const ch
     return rc ? kw_config_fail(err, rc, "cannot %s '%.200s': %s", step, path, strerror(errno)) : 0;
 }
 
-/* Reads the old file, or returns "" and clears *exists if there is none. The caller frees *data. */
-static int read_old(const char *path, bool *exists, struct stat *like, char **data, size_t *len,
-                    struct kw_config_error *err) {
+/* Reads the old file. The caller frees *data, which is not set if there is no file. */
+static int read_old(const char *path, struct stat *like, char **data, size_t *len, struct kw_config_error *err) {
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK); /* opening a FIFO must not block */
-    *exists = fd >= 0;
-    *len = 0;
-    if (fd < 0 && errno == ENOENT) {
-        *data = kw_strndup_try("", 0);
-        return *data ? 0 : kw_config_fail_nomem(err);
-    }
+    if (fd < 0 && errno == ENOENT) return 0;
     if (fd < 0 || fstat(fd, like) != 0) {
         kw_config_fail(err, KW_EIO, "cannot open '%.200s': %s", path, strerror(errno));
         if (fd >= 0) close(fd);
@@ -377,25 +272,23 @@ static int read_old(const char *path, bool *exists, struct stat *like, char **da
 static bool holds_secret(const struct kw_config *cfg) {
     for (size_t i = 0; i < cfg->row_count; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
-        if (kw_config_is_secret(row) && kw_config_value_peek(cfg, row).text[0]) return true;
+        if (kw_config_is_secret(row) && kw_config_peek(cfg, row).text[0]) return true;
     }
     return false;
 }
 
 static int rewrite_file(struct kw_config *cfg, const char *path, struct kw_config_error *err) {
-    bool exists;
-    struct stat like;
-    char *old, *text;
-    size_t old_len, len;
-    int rc = read_old(path, &exists, &like, &old, &old_len, err);
-    if (rc) return rc;
-    rc = kw_config_rewrite_text(cfg, path, old, old_len, &text, &len, err);
-    explicit_bzero(old, old_len);
+    struct stat like = {0};
+    struct kw_str text = {0};
+    char *old = NULL;
+    size_t old_len = 0;
+    int rc = read_old(path, &like, &old, &old_len, err);
+    if (rc == 0) rc = kw_config_rewrite_text(cfg, path, (struct kw_arg){old ? old : "", old_len}, &text, err);
+    if (rc == 0) rc = save(path, old ? &like : NULL, holds_secret(cfg), text.data, text.len, err);
+    if (old) explicit_bzero(old, old_len);
+    if (text.data) explicit_bzero(text.data, text.len);
     kw_free(old);
-    if (rc) return rc;
-    rc = save(path, exists ? &like : NULL, holds_secret(cfg), text, len, err);
-    explicit_bzero(text, len);
-    kw_free(text);
+    kw_str_deinit(&text);
     return rc;
 }
 
@@ -405,7 +298,7 @@ int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_
     char *real = realpath(path, NULL); /* replace a symbolic link's target, not the link */
     int rc = rewrite_file(cfg, real ? real : path, err);
     /* Otherwise the next reload would take the rewritten lines for edits, and undo a later CONFIG SET. */
-    if (rc == 0 && path == cfg->path && cfg->file.cfg) rc = kw_config_snapshot_file(cfg, err);
+    if (rc == 0 && path == cfg->path && cfg->file) rc = kw_config_snapshot_file(cfg, err);
     free(real); /* realpath() allocates with malloc() */
     return rc;
 }

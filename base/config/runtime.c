@@ -21,13 +21,13 @@ static bool matches_any(const struct kw_config_row *row, const struct kw_arg *pa
 }
 
 static int visit_row(const struct kw_config *cfg, const struct kw_config_row *row, kw_config_visit *visit, void *ctx) {
-    struct kw_config_value value = kw_config_value_peek(cfg, row);
-    if (kw_config_is_secret(row)) {
-        visit(ctx, row->name, value.text[0] ? KW_SECRET_REDACTED : "");
-        return 0;
-    }
-    char *text = kw_config_value_format(row, &value);
+    char number[KW_CONFIG_NUMBER_SIZE];
+    const char *value = kw_config_value_format(row, kw_config_peek(cfg, row), number);
+    if (value[0] && kw_config_is_secret(row)) value = KW_SECRET_REDACTED;
+    char *text = kw_strndup_try(value, strlen(value));
     if (!text) return KW_ENOMEM;
+    /* Redis prints client-output-buffer-limit on one line. */
+    for (char *at = text; kw_config_is_keyed(row) && (at = strchr(at, '\n'));) *at = ' ';
     visit(ctx, row->name, text);
     kw_free(text);
     return 0;
@@ -68,6 +68,12 @@ static int reject_unknown(const struct kw_config *cfg, const struct kw_arg *name
                           suggestion ? suggestion : "", suggestion ? "'?" : "");
 }
 
+/* A new value replaces a table, unless the table is keyed. */
+static struct kw_config_parser parser_for(const struct kw_config *cfg, const struct kw_config_row *row) {
+    const char *base = kw_config_is_keyed(row) ? kw_config_peek(cfg, row).text : NULL;
+    return (struct kw_config_parser){row, base, .validates = true};
+}
+
 /* Parses a name and value into changes[at]. Earlier changes are already staged. */
 static int stage(struct kw_config *cfg, struct change *changes, size_t at, const struct kw_arg *name,
                  const struct kw_arg *value, struct kw_config_error *err) {
@@ -79,21 +85,18 @@ static int stage(struct kw_config *cfg, struct change *changes, size_t at, const
     for (size_t i = 0; i < at; i++) {
         if (changes[i].row == row) return reject(err, row, KW_EINVALID, "duplicate parameter");
     }
-    char why[KW_CONFIG_WHY_MAX];
-    struct kw_config_value now = kw_config_value_peek(cfg, row);
-    bool merges = row->type == KW_CONFIG_TABLE && kw_config_table_keyed(row);
-    int rc = kw_config_value_parse_text(row, value->data, value->len, merges ? now.text : "", true, &changes[at].value,
-                                        why, sizeof(why));
-    if (rc) return reject(err, row, rc, why);
-    changes[at].row = row;
-    changes[at].changed = !kw_config_value_equal(row, &changes[at].value, &now);
+    struct kw_config_parser parser = parser_for(cfg, row);
+    int rc = kw_config_parse_text(&parser, *value);
+    if (rc) return reject(err, row, rc, parser.why);
+    bool changed = !kw_config_value_equal(parser.value, kw_config_peek(cfg, row));
+    changes[at] = (struct change){row, parser.value, .changed = changed};
     return 0;
 }
 
 /* An unchanged string must stay where it is: its `apply` does not run, so pointers to it would not be updated. */
 static void swap_all(struct kw_config *cfg, struct change *changes, size_t count) {
     for (size_t i = 0; i < count; i++) {
-        if (changes[i].changed) kw_config_value_swap(cfg, changes[i].row, &changes[i].value);
+        if (changes[i].changed) changes[i].value = kw_config_swap(cfg, changes[i].row, changes[i].value);
     }
 }
 
@@ -140,24 +143,20 @@ static int apply_all(struct kw_config *cfg, struct change *changes, size_t count
 
 int kw_config_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t arg_count,
                        struct kw_config_error *err) {
-    size_t count = arg_count / 2, staged = 0;
+    size_t count = arg_count / 2;
     if (count == 0 || arg_count % 2 != 0)
         return kw_config_fail(err, KW_EINVALID,
                               "wrong number of arguments for CONFIG SET: expected name and value pairs");
-    struct change *changes = kw_calloc_try(count, sizeof(*changes));
-    if (!changes) return kw_config_fail_nomem(err);
+    struct change *changes = kw_calloc(cfg->row_count, sizeof(*changes)); /* stage() rejects duplicates */
     int rc = 0;
-    for (; staged < count && rc == 0; staged++) {
-        rc = stage(cfg, changes, staged, &args[2 * staged], &args[2 * staged + 1], err);
-    }
+    for (size_t i = 0; i < count && rc == 0; i++) rc = stage(cfg, changes, i, &args[2 * i], &args[2 * i + 1], err);
     if (rc == 0) {
         swap_all(cfg, changes, count);
         rc = apply_all(cfg, changes, count, err);
     }
-    for (size_t i = 0; i < staged; i++) {
-        if (!changes[i].row) continue; /* the rejected change */
-        if (rc == 0) cfg->given[changes[i].row - cfg->rows] = true;
-        kw_config_value_deinit(changes[i].row, &changes[i].value);
+    for (size_t i = 0; i < cfg->row_count && changes[i].row; i++) {
+        if (rc == 0) cfg->states[changes[i].row - cfg->rows].given = true;
+        kw_config_value_deinit(&changes[i].value);
     }
     kw_free(changes);
     return rc;
@@ -178,17 +177,21 @@ int kw_config_set(struct kw_config *cfg, const char *name, const char *value, st
 
 /* The changes found in the file, grouped by outcome. */
 struct reload {
-    struct kw_arg *args; /* owned, including the values; pairs for kw_config_set_many */
-    size_t arg_count;
+    struct kw_args args;                             /* pairs for kw_config_set_many */
     struct kw_str applied, need_restart, overridden; /* names, for the log */
 };
 
-static int read_file(const struct kw_config *cfg, const char *path, struct kw_config_scratch *scratch,
-                     struct kw_config_error *err) {
-    if (kw_config_scratch_init(scratch, cfg)) return kw_config_fail_nomem(err);
-    scratch->cfg->checking = cfg->checking;
-    int rc = kw_config_load_file(scratch->cfg, path, err);
-    if (rc) kw_config_scratch_deinit(scratch);
+/* Loads the main file into a scratch engine, which the caller passes to finish_reading(). */
+static int read_file(const struct kw_config *cfg, struct kw_config **fresh, struct kw_config_error *err) {
+    *fresh = kw_config_new(cfg->rows, cfg->row_count, NULL);
+    (*fresh)->validates = true;
+    return kw_config_load_file(*fresh, cfg->path, err);
+}
+
+/* Makes `fresh` the baseline of the next reload, or frees it after an error. Returns `rc`. */
+static int finish_reading(struct kw_config *cfg, struct kw_config *fresh, int rc) {
+    kw_config_free(rc ? fresh : cfg->file);
+    if (rc == 0) cfg->file = fresh;
     return rc;
 }
 
@@ -197,12 +200,9 @@ int kw_config_snapshot_file(struct kw_config *cfg, struct kw_config_error *err) 
     struct stat info;
     /* A pipe, such as a shell's <(...), cannot be read twice. */
     if (stat(cfg->path, &info) != 0 || !S_ISREG(info.st_mode)) return 0;
-    struct kw_config_scratch fresh = {0};
-    int rc = read_file(cfg, cfg->path, &fresh, err);
-    if (rc) return rc;
-    kw_config_scratch_deinit(&cfg->file);
-    cfg->file = fresh;
-    return 0;
+    struct kw_config *fresh;
+    int rc = read_file(cfg, &fresh, err);
+    return finish_reading(cfg, fresh, rc);
 }
 
 static void append_name(struct kw_str *names, const char *name) {
@@ -213,18 +213,16 @@ static void append_name(struct kw_str *names, const char *name) {
 static void collect_changes(const struct kw_config *cfg, const struct kw_config *fresh, struct reload *reload) {
     for (size_t i = 0; i < cfg->row_count; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
-        struct kw_config_value before = kw_config_value_peek(cfg->file.cfg, row);
-        struct kw_config_value after = kw_config_value_peek(fresh, row), now = kw_config_value_peek(cfg, row);
-        if (kw_config_value_equal(row, &before, &after) || kw_config_value_equal(row, &after, &now)) continue;
-        if (cfg->overridden[i]) {
+        struct kw_config_value before = kw_config_peek(cfg->file, row);
+        struct kw_config_value after = kw_config_peek(fresh, row), now = kw_config_peek(cfg, row);
+        if (kw_config_value_equal(before, after) || kw_config_value_equal(after, now)) continue;
+        if (cfg->states[i].overridden) {
             append_name(&reload->overridden, row->name);
         } else if (!(row->flags & KW_CONFIG_MUTABLE)) {
             append_name(&reload->need_restart, row->name);
         } else {
-            char *value = kw_config_value_format(row, &after);
-            if (!value) value = kw_strdup("");
-            reload->args[reload->arg_count++] = (struct kw_arg){row->name, strlen(row->name)};
-            reload->args[reload->arg_count++] = (struct kw_arg){value, strlen(value)};
+            kw_args_add_text(&reload->args, row->name);
+            kw_args_add_text(&reload->args, kw_config_value_format(row, after, (char[KW_CONFIG_NUMBER_SIZE]){0}));
             append_name(&reload->applied, row->name);
         }
     }
@@ -242,91 +240,57 @@ static void log_result(const struct kw_config *cfg, const struct reload *reload)
     }
 }
 
-static void reload_deinit(struct reload *reload) {
-    for (size_t i = 1; i < reload->arg_count; i += 2) {
-        explicit_bzero((char *)reload->args[i].data, reload->args[i].len);
-        kw_free((char *)reload->args[i].data);
-    }
-    kw_free(reload->args);
-    kw_str_deinit(&reload->applied);
-    kw_str_deinit(&reload->need_restart);
-    kw_str_deinit(&reload->overridden);
-}
-
 void kw_config_reload(struct kw_config *cfg) {
-    struct kw_config_scratch fresh = {0};
+    struct kw_config *fresh;
     struct kw_config_error err;
     struct reload reload = {0};
-    if (!cfg->file.cfg) return;
-    int rc = read_file(cfg, cfg->path, &fresh, &err);
-    if (rc == 0) {
-        reload.args = kw_calloc(2 * cfg->row_count, sizeof(*reload.args));
-        collect_changes(cfg, fresh.cfg, &reload);
-        if (reload.arg_count) rc = kw_config_set_many(cfg, reload.args, reload.arg_count, &err);
-    }
-    if (rc) {
+    if (!cfg->file) return;
+    int rc = read_file(cfg, &fresh, &err);
+    if (rc == 0) collect_changes(cfg, fresh, &reload);
+    if (reload.args.argc) rc = kw_config_set_many(cfg, reload.args.argv, reload.args.argc, &err);
+    if (finish_reading(cfg, fresh, rc)) {
         kw_log(KW_LOG_WARNING, "Cannot reload %s, so all settings are unchanged: %s", cfg->path, err.text);
-        kw_config_scratch_deinit(&fresh);
     } else {
         log_result(cfg, &reload);
-        kw_config_scratch_deinit(&cfg->file);
-        cfg->file = fresh;
     }
-    reload_deinit(&reload);
+    kw_config_tokens_deinit(&reload.args);
+    kw_str_deinit(&reload.applied);
+    kw_str_deinit(&reload.need_restart);
+    kw_str_deinit(&reload.overridden);
 }
 
 bool kw_config_is_repeatable(const struct kw_config *cfg) {
-    return !cfg->path || cfg->file.cfg;
+    return !cfg->path || cfg->file;
 }
 
-/* Returns the directive's value in the file, or NULL if it has no line. The caller calls free_value(). */
-static char *value_in_file(const struct kw_config *cfg, const struct kw_config_row *row) {
-    if (!cfg->file.cfg || !cfg->file.cfg->given[row - cfg->rows]) return NULL;
-    struct kw_config_value in_file = kw_config_value_peek(cfg->file.cfg, row);
-    char *value = kw_config_value_format(row, &in_file);
-    KW_ASSERT(value);
-    return value;
-}
-
-static void free_value(char *value) {
-    if (value) explicit_bzero(value, strlen(value));
-    kw_free(value);
+/* Returns the directive's value (borrowed), or NULL if no source has set it or `cfg` is NULL. */
+static const char *given_value(const struct kw_config *cfg, size_t index, char buf[KW_CONFIG_NUMBER_SIZE]) {
+    if (!cfg || !cfg->states[index].given) return NULL;
+    return kw_config_value_format(&cfg->rows[index], kw_config_peek(cfg, &cfg->rows[index]), buf);
 }
 
 void kw_config_each_changed(const struct kw_config *cfg, kw_config_change_fn *visit, void *ctx) {
     for (size_t i = 0; i < cfg->row_count; i++) {
-        const struct kw_config_row *row = &cfg->rows[i];
-        struct kw_config_value now = kw_config_value_peek(cfg, row);
-        if (!(row->flags & KW_CONFIG_MUTABLE) || !cfg->given[i]) continue;
-        char *value = kw_config_value_format(row, &now), *in_file = value_in_file(cfg, row);
-        KW_ASSERT(value); /* a secret must not be skipped silently */
-        if (cfg->overridden[i] || !in_file || strcmp(value, in_file) != 0) visit(ctx, row->name, value, in_file);
-        free_value(value);
-        free_value(in_file);
+        char numbers[2][KW_CONFIG_NUMBER_SIZE];
+        const char *value = given_value(cfg, i, numbers[0]), *in_file = given_value(cfg->file, i, numbers[1]);
+        if (!value || !(cfg->rows[i].flags & KW_CONFIG_MUTABLE)) continue;
+        if (cfg->states[i].overridden || !in_file || strcmp(value, in_file) != 0)
+            visit(ctx, cfg->rows[i].name, value, in_file);
     }
-}
-
-static bool has_line_changed(const struct kw_config *cfg, const struct kw_config_row *row,
-                             const struct kw_arg *before) {
-    char *now = value_in_file(cfg, row);
-    bool changed = now && before ? !kw_arg_equals(*before, now) : now || before;
-    free_value(now);
-    return changed;
 }
 
 int kw_config_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
                       const struct kw_arg *in_file, struct kw_config_error *err) {
     const struct kw_config_row *row = kw_config_find(cfg, name->data, name->len);
-    struct kw_config_value parsed = {0};
-    char why[KW_CONFIG_WHY_MAX];
     if (!row || !(row->flags & KW_CONFIG_MUTABLE)) return 0;
-    if (!cfg->overridden[row - cfg->rows] && has_line_changed(cfg, row, in_file)) return 0;
-    bool merges = row->type == KW_CONFIG_TABLE && kw_config_table_keyed(row);
-    const char *base = merges ? kw_config_value_peek(cfg, row).text : "";
-    int rc = kw_config_value_parse_text(row, value->data, value->len, base, true, &parsed, why, sizeof(why));
-    if (rc) return kw_config_fail(err, rc, "'%s': %s", row->name, why);
-    kw_config_value_swap(cfg, row, &parsed);
-    kw_config_value_deinit(row, &parsed);
-    cfg->given[row - cfg->rows] = true;
+    char number[KW_CONFIG_NUMBER_SIZE];
+    const char *line = given_value(cfg->file, (size_t)(row - cfg->rows), number);
+    bool line_changed = line && in_file ? !kw_arg_equals(*in_file, line) : line || in_file;
+    if (line_changed && !cfg->states[row - cfg->rows].overridden) return 0;
+    struct kw_config_parser parser = parser_for(cfg, row);
+    int rc = kw_config_parse_text(&parser, *value);
+    if (rc) return kw_config_fail(err, rc, "'%s': %s", row->name, parser.why);
+    kw_config_replace(cfg, row, parser.value);
+    cfg->states[row - cfg->rows].given = true;
     return 0;
 }

@@ -1,109 +1,108 @@
-/*
- * Configuration syntax helpers: a tokenizer, quoting, and a string builder. Sizes depend on input files, so every
- * allocation uses a _try function and failures are reported instead of aborting.
- */
+/* The syntax of values: tokens and their quoting, lists, table entries and sizes. */
 #include <ctype.h>
-#include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/config/internal.h"
 #include "base/error.h"
 
-void kw_config_text_append(struct kw_config_text *text, const void *bytes, size_t len) {
-    if (text->failed) return;
-    if (text->cap - text->len <= len) {
-        size_t cap = (text->len + len + 1) * 2;
-        char *data = kw_realloc_try(text->data, cap);
-        if (!data) {
-            text->failed = true;
-            return;
-        }
-        text->data = data;
-        text->cap = cap;
-    }
-    if (len > 0) memcpy(text->data + text->len, bytes, len);
-    text->len += len;
-    text->data[text->len] = '\0';
-}
-
-void kw_config_text_puts(struct kw_config_text *text, const char *string) {
-    kw_config_text_append(text, string, strlen(string));
-}
-
-char *kw_config_text_take(struct kw_config_text *text) {
-    kw_config_text_append(text, "", 0); /* an empty text becomes "" instead of NULL */
-    char *data = text->failed ? NULL : text->data;
-    if (!data) kw_free(text->data);
-    *text = (struct kw_config_text){0};
-    return data;
-}
-
-void kw_config_text_deinit(struct kw_config_text *text) {
-    kw_free(text->data);
-    *text = (struct kw_config_text){0};
-}
-
-static bool needs_quotes(const char *token, size_t len) {
-    if (len == 0) return true;
-    for (size_t i = 0; i < len; i++) {
-        unsigned char c = (unsigned char)token[i];
+static bool needs_quotes(struct kw_arg token) {
+    for (size_t i = 0; i < token.len; i++) {
+        unsigned char c = (unsigned char)token.data[i];
         if (c <= ' ' || c == 0x7f || c == '"' || c == '\'') return true;
+    }
+    return token.len == 0;
+}
+
+void kw_config_append_token(struct kw_str *out, struct kw_arg token) {
+    static const char escaped[] = "\n\r\t\b\a\"\\", letters[] = "nrtba\"\\";
+    if (!needs_quotes(token)) {
+        kw_str_append(out, token.data, token.len);
+        return;
+    }
+    kw_str_append_text(out, "\"");
+    for (size_t i = 0; i < token.len; i++) {
+        unsigned char c = (unsigned char)token.data[i];
+        const char *at = c ? strchr(escaped, c) : NULL;
+        if (at) {
+            kw_str_printf(out, "\\%c", letters[at - escaped]);
+        } else {
+            kw_str_printf(out, c < ' ' || c == 0x7f ? "\\x%02x" : "%c", c);
+        }
+    }
+    kw_str_append_text(out, "\"");
+}
+
+struct kw_arg kw_config_skip_indent(struct kw_arg line) {
+    while (line.len > 0 && memchr(" \t\r", line.data[0], 3)) line = (struct kw_arg){line.data + 1, line.len - 1};
+    return line;
+}
+
+bool kw_config_tokens_split(struct kw_args *tokens, struct kw_arg line) {
+    char *token = kw_malloc(line.len);
+    bool balanced = true;
+    for (const char *at = line.data, *end = at + line.len; balanced;) {
+        while (at < end && isspace((unsigned char)*at)) at++;
+        if (at == end) break;
+        char *out = token;
+        balanced = kw_unquote(&at, end, 0, &out);
+        kw_args_add(tokens, &(struct kw_arg){token, (size_t)(out - token)}, 1);
+    }
+    explicit_bzero(token, line.len);
+    kw_free(token);
+    return balanced;
+}
+
+void kw_config_tokens_deinit(struct kw_args *tokens) {
+    for (size_t i = 0; i < tokens->argc; i++) explicit_bzero((char *)tokens->argv[i].data, tokens->argv[i].len);
+    kw_args_deinit(tokens);
+}
+
+const char *kw_config_list_next(const char **cursor, size_t *len) {
+    static const char separators[] = ", \t\n\r";
+    const char *start = *cursor + strspn(*cursor, separators);
+    *len = strcspn(start, separators);
+    *cursor = start + *len;
+    return *len > 0 ? start : NULL;
+}
+
+int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct kw_arg *fields, size_t count),
+                         void *ctx) {
+    int rc = 0;
+    for (struct kw_arg rest = kw_arg_of(value); rc == 0 && rest.len > 0;) {
+        struct kw_args fields = {0};
+        bool balanced = kw_config_tokens_split(&fields, kw_arg_cut(&rest, '\n'));
+        rc = balanced ? entry(ctx, fields.argv, fields.argc) : KW_EINVALID;
+        kw_config_tokens_deinit(&fields);
+    }
+    return rc;
+}
+
+static const struct {
+    const char *suffix;
+    long long factor;
+} byte_units[] = {
+    {"", 1},        {"b", 1},          {"k", 1000},       {"kb", 1LL << 10},
+    {"m", 1000000}, {"mb", 1LL << 20}, {"g", 1000000000}, {"gb", 1LL << 30},
+};
+
+bool kw_config_parse_bytes(const char *text, size_t len, long long *value) {
+    size_t digits = 0;
+    long long sum = 0;
+    for (; digits < len && isdigit((unsigned char)text[digits]); digits++) {
+        if (__builtin_mul_overflow(sum, 10, &sum) || __builtin_add_overflow(sum, text[digits] - '0', &sum))
+            return false;
+    }
+    for (size_t i = 0; digits > 0 && i < KW_ARRAY_LEN(byte_units); i++) {
+        if (kw_arg_is(&(struct kw_arg){text + digits, len - digits}, byte_units[i].suffix))
+            return !__builtin_mul_overflow(sum, byte_units[i].factor, value);
     }
     return false;
 }
 
-static void append_escaped(struct kw_config_text *text, char c) {
-    static const char named[] = "\n\r\t\b\a", letters[] = "nrtba";
-    char escape[8];
-    const char *at = c ? strchr(named, c) : NULL;
-    unsigned char byte = (unsigned char)c;
-    if (c == '"' || c == '\\') {
-        snprintf(escape, sizeof(escape), "\\%c", c);
-    } else if (at) {
-        snprintf(escape, sizeof(escape), "\\%c", letters[at - named]);
-    } else if (byte < ' ' || byte == 0x7f) {
-        snprintf(escape, sizeof(escape), "\\x%02x", byte);
-    } else {
-        kw_config_text_append(text, &c, 1);
-        return;
-    }
-    kw_config_text_puts(text, escape);
-}
-
-void kw_config_text_token(struct kw_config_text *text, const char *token, size_t len) {
-    if (!needs_quotes(token, len)) {
-        kw_config_text_append(text, token, len);
-        return;
-    }
-    kw_config_text_append(text, "\"", 1);
-    for (size_t i = 0; i < len; i++) append_escaped(text, token[i]);
-    kw_config_text_append(text, "\"", 1);
-}
-
-int kw_config_tokens_split(struct kw_config_tokens *tokens, const char *text, size_t len) {
-    /* Tokens have separators, so there are at most len / 2 + 1, and len + 1 bytes also hold their NULs. */
-    size_t array = (len / 2 + 1) * sizeof(struct kw_arg);
-    struct kw_arg *token = kw_malloc_try(array + len + 1);
-    *tokens = (struct kw_config_tokens){token, 0};
-    if (!token) return KW_ENOMEM;
-
-    const char *at = text, *end = text + len;
-    char *out = (char *)token + array;
-    for (;;) {
-        while (at < end && isspace((unsigned char)*at)) at++;
-        if (at == end) return 0;
-        char *start = out;
-        if (!kw_unquote(&at, end, 0, &out)) {
-            kw_config_tokens_deinit(tokens);
-            return KW_EINVALID;
-        }
-        token[tokens->count++] = (struct kw_arg){start, (size_t)(out - start)};
-        *out++ = '\0';
-    }
-}
-
-void kw_config_tokens_deinit(struct kw_config_tokens *tokens) {
-    kw_free(tokens->items);
-    *tokens = (struct kw_config_tokens){0};
+const char *kw_config_format_bytes(long long value, char buf[KW_CONFIG_NUMBER_SIZE]) {
+    static const char *const suffixes[] = {"", "kb", "mb", "gb"};
+    size_t power = 0;
+    for (; power + 1 < KW_ARRAY_LEN(suffixes) && value > 0 && value % 1024 == 0; power++) value /= 1024;
+    snprintf(buf, KW_CONFIG_NUMBER_SIZE, "%lld%s", value, suffixes[power]);
+    return buf;
 }

@@ -1,13 +1,12 @@
 /*
- * Parses, stores and formats a single value. A struct kw_config_value owns its text; after a swap into the settings, it
- * owns the previous text. Error messages match Redis's, because clients may depend on them.
+ * Parses and formats a single value. Error messages match Redis's, because clients may depend on them.
+ *
+ * A list or a table is one string in canonical form, so equal values compare equal. A list joins its items with spaces.
+ * A table has one entry per line, with space-separated fields that are quoted where needed and numbers without units.
  */
 #include <errno.h>
 #include <limits.h>
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
-#include <strings.h>
 
 #include "base/alloc.h"
 #include "base/config/internal.h"
@@ -15,21 +14,45 @@
 #include "base/error.h"
 #include "base/secret.h"
 
-bool kw_config_is_text(const struct kw_config_row *row) {
-    return row->type == KW_CONFIG_STRING || row->type == KW_CONFIG_SECRET || row->type == KW_CONFIG_LIST ||
-           row->type == KW_CONFIG_TABLE;
-}
-
 bool kw_config_is_secret(const struct kw_config_row *row) {
     return row->type == KW_CONFIG_SECRET || (row->flags & KW_CONFIG_MASKED);
 }
 
-void kw_config_range(const struct kw_config_row *row, long long *min, long long *max) {
-    *min = row->min;
-    *max = row->min == 0 && row->max == 0 ? LLONG_MAX : row->max;
+bool kw_config_is_keyed(const struct kw_config_row *row) {
+    return row->shape && row->shape[0] == 'e';
 }
 
-/* ---- numbers and names ---- */
+long long kw_config_max(const struct kw_config_row *row) {
+    return row->min == 0 && row->max == 0 ? LLONG_MAX : row->max;
+}
+
+void kw_config_value_deinit(struct kw_config_value *value) {
+    if (value->text) explicit_bzero(value->text, strlen(value->text));
+    kw_free(value->text);
+    value->text = NULL;
+}
+
+bool kw_config_value_equal(struct kw_config_value a, struct kw_config_value b) {
+    return a.text && b.text ? strcmp(a.text, b.text) == 0 : a.number == b.number;
+}
+
+const char *kw_config_value_format(const struct kw_config_row *row, struct kw_config_value value,
+                                   char buf[KW_CONFIG_NUMBER_SIZE]) {
+    if (value.text) return value.text;
+    if (row->type == KW_CONFIG_BOOL) return value.number ? "yes" : "no";
+    if (row->type == KW_CONFIG_ENUM) return row->names[value.number];
+    snprintf(buf, KW_CONFIG_NUMBER_SIZE, row->flags & KW_CONFIG_OCTAL ? "%llo" : "%lld", value.number);
+    return buf;
+}
+
+/* Records the reason for an error, and evaluates to `code`. */
+#define REJECT(p, code, ...) kw_error_explain(code, (p)->why, sizeof((p)->why), __VA_ARGS__)
+
+static int validate(struct kw_config_parser *p, const char *text) {
+    return p->validates && p->row->validate ? p->row->validate(text, p->why, sizeof(p->why)) : 0;
+}
+
+/* ---- scalars ---- */
 
 /* `token` must be NUL-terminated. Like Redis, this rejects 007 unless the directive is octal. */
 static bool parse_int(const struct kw_config_row *row, const struct kw_arg *token, long long *value) {
@@ -40,285 +63,243 @@ static bool parse_int(const struct kw_config_row *row, const struct kw_arg *toke
     return errno == 0 && digits[0] && !digits[strspn(digits, "01234567")];
 }
 
-static const struct {
-    const char *suffix;
-    long long factor;
-} byte_units[] = {
-    {"", 1},        {"b", 1},          {"k", 1000},       {"kb", 1LL << 10},
-    {"m", 1000000}, {"mb", 1LL << 20}, {"g", 1000000000}, {"gb", 1LL << 30},
-};
-
-bool kw_config_parse_bytes(const char *text, size_t len, long long *value) {
-    size_t digits = 0;
-    long long sum = 0;
-    for (; digits < len && text[digits] >= '0' && text[digits] <= '9'; digits++) {
-        if (__builtin_mul_overflow(sum, 10, &sum)) return false;
-        if (__builtin_add_overflow(sum, text[digits] - '0', &sum)) return false;
+static int parse_number(struct kw_config_parser *p, const struct kw_arg *token) {
+    const struct kw_config_row *row = p->row;
+    long long *number = &p->value.number, min = row->min, max = kw_config_max(row);
+    bool octal = row->flags & KW_CONFIG_OCTAL;
+    if (row->type == KW_CONFIG_BYTES) {
+        if (!kw_config_parse_bytes(token->data, token->len, number))
+            return REJECT(p, KW_EINVALID, "argument must be a memory value (such as 100, 64kb, 1gb)");
+    } else if (kw_duration_unit(row->unit) && !parse_int(row, token, number)) {
+        int rc = kw_duration_parse(token->data, token->len, kw_duration_unit(row->unit), number);
+        if (rc == KW_ERANGE) return REJECT(p, KW_EINVALID, "argument must be a whole number of %s", row->unit);
+        if (rc)
+            return REJECT(p, KW_EINVALID,
+                          "argument couldn't be parsed into an integer (%lld to %lld) of %s, or a duration such as 5s",
+                          min, max, row->unit);
+    } else if (!parse_int(row, token, number)) {
+        return REJECT(p, KW_EINVALID,
+                      octal ? "argument couldn't be parsed as an octal number (%llo to %llo)"
+                            : "argument couldn't be parsed into an integer (%lld to %lld)",
+                      min, max);
     }
-    if (digits == 0) return false;
-    for (size_t i = 0; i < KW_ARRAY_LEN(byte_units); i++) {
-        const char *suffix = byte_units[i].suffix;
-        if (strlen(suffix) != len - digits || strncasecmp(text + digits, suffix, len - digits) != 0) continue;
-        return !__builtin_mul_overflow(sum, byte_units[i].factor, value);
-    }
-    return false;
+    if (*number >= min && *number <= max) return 0;
+    return REJECT(p, KW_ERANGE,
+                  octal ? "argument must be between %llo and %llo inclusive%s%s"
+                        : "argument must be between %lld and %lld inclusive%s%s",
+                  min, max, row->unit ? ", " : "", row->unit ? row->unit : "");
 }
 
-void kw_config_format_bytes(long long value, char *buf, size_t size) {
-    for (size_t i = KW_ARRAY_LEN(byte_units); i-- > 0;) {
-        if (byte_units[i].suffix[0] == '\0' || byte_units[i].suffix[1] == '\0') continue; /* powers of two only */
-        if (value < byte_units[i].factor || value % byte_units[i].factor != 0) continue;
-        snprintf(buf, size, "%lld%s", value / byte_units[i].factor, byte_units[i].suffix);
-        return;
-    }
-    snprintf(buf, size, "%lld", value);
-}
-
-int kw_config_name_index(const char *const *names, const char *text, size_t len) {
-    for (int i = 0; names[i]; i++) {
-        if (strlen(names[i]) == len && strncasecmp(names[i], text, len) == 0) return i;
+/* Returns the index of one of the row's names, or -1. */
+static int find_name(const struct kw_config_row *row, struct kw_arg name) {
+    for (int i = 0; row->names[i]; i++) {
+        if (kw_arg_is(&name, row->names[i])) return i;
     }
     return -1;
 }
 
-void kw_config_names_join(const char *const *names, const char *separator, char *buf, size_t size) {
-    size_t used = 0;
-    buf[0] = '\0';
-    for (int i = 0; names[i] && used < size; i++) {
-        int n = snprintf(buf + used, size - used, "%s%s", i ? separator : "", names[i]);
-        used += (size_t)n;
-    }
+void kw_config_append_names(struct kw_str *out, const struct kw_config_row *row, const char *separator) {
+    for (int i = 0; row->names[i]; i++) kw_str_printf(out, "%s%s", i ? separator : "", row->names[i]);
 }
 
-/* ---- the field in the settings ---- */
+static int reject_name(struct kw_config_parser *p, const char *subject) {
+    struct kw_str names = {0};
+    kw_config_append_names(&names, p->row, ", ");
+    int rc = REJECT(p, KW_EINVALID, "%s must be one of the following: %s", subject, names.data);
+    kw_str_deinit(&names);
+    return rc;
+}
 
-size_t kw_config_field_size(const struct kw_config_row *row) {
-    switch (row->type) {
-    case KW_CONFIG_BOOL: return sizeof(bool);
-    case KW_CONFIG_ENUM: return sizeof(int);
+static int parse_scalar(struct kw_config_parser *p, const struct kw_arg *token) {
+    if (kw_config_is_secret(p->row) && kw_arg_equals(*token, KW_SECRET_REDACTED))
+        return REJECT(p, KW_EINVALID, "%s is the placeholder that CONFIG GET shows for a secret: use the actual secret",
+                      KW_SECRET_REDACTED);
+    switch (p->row->type) {
+    case KW_CONFIG_BOOL:
+        p->value.number = kw_arg_is(token, "yes");
+        return p->value.number || kw_arg_is(token, "no") ? 0 : REJECT(p, KW_EINVALID, "argument must be 'yes' or 'no'");
     case KW_CONFIG_INT:
-    case KW_CONFIG_BYTES: return sizeof(long long);
-    default: return sizeof(char *);
+    case KW_CONFIG_BYTES: return parse_number(p, token);
+    case KW_CONFIG_ENUM:
+        p->value.number = find_name(p->row, *token);
+        return p->value.number >= 0 ? 0 : reject_name(p, "argument(s)");
+    default: p->value.text = kw_strdup(token->data); return 0;
     }
 }
 
-static void *field(const struct kw_config *cfg, const struct kw_config_row *row) {
-    return (char *)cfg->settings + row->offset;
-}
+/* ---- lists and tables ---- */
 
-struct kw_config_value kw_config_value_peek(const struct kw_config *cfg, const struct kw_config_row *row) {
-    struct kw_config_value value = {0};
-    const void *at = field(cfg, row);
-    switch (row->type) {
-    case KW_CONFIG_BOOL: value.number = *(const bool *)at; break;
-    case KW_CONFIG_ENUM: value.number = *(const int *)at; break;
-    case KW_CONFIG_INT:
-    case KW_CONFIG_BYTES: value.number = *(const long long *)at; break;
-    case KW_CONFIG_STRING:
-    case KW_CONFIG_SECRET:
-    case KW_CONFIG_LIST:
-    case KW_CONFIG_TABLE: value.text = *(char *const *)at; break;
+static int parse_list(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count) {
+    KW_ASSERT(p->row->type == KW_CONFIG_LIST);
+    struct kw_str list = {0};
+    int rc = 0;
+    for (size_t i = 0, len; i < count; i++) {
+        for (const char *cursor = tokens[i].data, *item; rc == 0 && (item = kw_config_list_next(&cursor, &len));) {
+            kw_str_printf(&list, "%s%.*s", list.len ? " " : "", (int)len, item);
+            rc = validate(p, list.data + list.len - len);
+        }
     }
-    return value;
+    p->value.text = list.data ? list.data : kw_strdup("");
+    return rc;
 }
 
-void kw_config_value_swap(struct kw_config *cfg, const struct kw_config_row *row, struct kw_config_value *value) {
-    struct kw_config_value old = kw_config_value_peek(cfg, row);
-    void *at = field(cfg, row);
-    switch (row->type) {
-    case KW_CONFIG_BOOL: *(bool *)at = value->number != 0; break;
-    case KW_CONFIG_ENUM: *(int *)at = (int)value->number; break;
-    case KW_CONFIG_INT:
-    case KW_CONFIG_BYTES: *(long long *)at = value->number; break;
-    case KW_CONFIG_STRING:
-    case KW_CONFIG_SECRET:
-    case KW_CONFIG_LIST:
-    case KW_CONFIG_TABLE: *(char **)at = value->text; break;
+/* Returns an entry's key (its first field), including quotes. Canonical keys can be compared bytewise. */
+static struct kw_arg key_of(struct kw_arg entry) {
+    size_t i = 0;
+    if (entry.len > 0 && entry.data[0] == '"') {
+        for (i = 1; i < entry.len && entry.data[i] != '"'; i++) {
+            if (entry.data[i] == '\\') i++;
+        }
     }
-    *value = old;
+    while (i < entry.len && entry.data[i] != ' ') i++;
+    return (struct kw_arg){entry.data, i < entry.len ? i : entry.len};
 }
 
-void kw_config_value_deinit(const struct kw_config_row *row, struct kw_config_value *value) {
-    if (value->text && kw_config_is_secret(row)) explicit_bzero(value->text, strlen(value->text));
-    kw_free(value->text);
-    value->text = NULL;
-}
-
-bool kw_config_value_equal(const struct kw_config_row *row, const struct kw_config_value *a,
-                           const struct kw_config_value *b) {
-    if (!kw_config_is_text(row)) return a->number == b->number;
-    return strcmp(a->text, b->text) == 0;
-}
-
-/* ---- parsing ---- */
-
-static int parse_number(const struct kw_config_row *row, const struct kw_arg *token, long long *number, char *why,
-                        size_t why_size) {
-    long long min, max;
-    kw_config_range(row, &min, &max);
-    int base = row->flags & KW_CONFIG_OCTAL ? 8 : 10;
-    if (row->type == KW_CONFIG_BYTES) {
-        if (!kw_config_parse_bytes(token->data, token->len, number))
-            return kw_error_explain(KW_EINVALID, why, why_size,
-                                    "argument must be a memory value (such as 100, 64kb, 1gb)");
-    } else if (kw_duration_unit(row->unit) && !parse_int(row, token, number)) {
-        int rc = kw_duration_parse(token->data, token->len, kw_duration_unit(row->unit), number);
-        if (rc == KW_ERANGE)
-            return kw_error_explain(KW_EINVALID, why, why_size, "argument must be a whole number of %s", row->unit);
-        if (rc)
-            return kw_error_explain(
-                KW_EINVALID, why, why_size,
-                "argument couldn't be parsed into an integer (%lld to %lld) of %s, or a duration such as 5s", min, max,
-                row->unit);
-    } else if (!parse_int(row, token, number)) {
-        return kw_error_explain(KW_EINVALID, why, why_size,
-                                base == 8 ? "argument couldn't be parsed as an octal number (%llo to %llo)"
-                                          : "argument couldn't be parsed into an integer (%lld to %lld)",
-                                min, max);
+struct kw_arg kw_config_table_find(const char *table, struct kw_arg entry) {
+    for (struct kw_arg rest = kw_arg_of(table ? table : ""); rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (kw_arg_same(key_of(line), key_of(entry))) return line;
     }
-    if (*number >= min && *number <= max) return 0;
-    return kw_error_explain(KW_ERANGE, why, why_size,
-                            base == 8 ? "argument must be between %llo and %llo inclusive%s%s"
-                                      : "argument must be between %lld and %lld inclusive%s%s",
-                            min, max, row->unit ? ", " : "", row->unit ? row->unit : "");
+    return (struct kw_arg){0};
 }
 
-static int parse_name(const struct kw_config_row *row, const struct kw_arg *token, long long *number, char *why,
-                      size_t why_size) {
-    *number = kw_config_name_index(row->names, token->data, token->len);
-    if (*number >= 0) return 0;
-    char names[256];
-    kw_config_names_join(row->names, ", ", names, sizeof(names));
-    return kw_error_explain(KW_EINVALID, why, why_size, "argument(s) must be one of the following: %s", names);
+static void append_line(struct kw_str *table, struct kw_arg line, size_t *entries) {
+    if ((*entries)++ > 0) kw_str_append_text(table, "\n");
+    kw_str_append(table, line.data, line.len);
 }
 
-static int parse_bool(const struct kw_arg *token, long long *number, char *why, size_t why_size) {
-    *number = strcasecmp(token->data, "yes") == 0;
-    if (*number || strcasecmp(token->data, "no") == 0) return 0;
-    return kw_error_explain(KW_EINVALID, why, why_size, "argument must be 'yes' or 'no'");
-}
-
-static int parse_scalar(const struct kw_config_row *row, const struct kw_arg *token, struct kw_config_value *value,
-                        char *why, size_t why_size) {
-    switch (row->type) {
-    case KW_CONFIG_BOOL: return parse_bool(token, &value->number, why, why_size);
-    case KW_CONFIG_INT:
-    case KW_CONFIG_BYTES: return parse_number(row, token, &value->number, why, why_size);
-    case KW_CONFIG_ENUM: return parse_name(row, token, &value->number, why, why_size);
-    default: break;
+/* Replaces the entry with the same key, or adds the new one. A keyed table is sorted by the order of its names. */
+static int merge(struct kw_config_parser *p, struct kw_arg entry) {
+    const struct kw_config_row *row = p->row;
+    struct kw_str table = {0};
+    size_t entries = 0;
+    bool placed = false;
+    if (row->flags & KW_CONFIG_UNIQUE && kw_config_table_find(p->value.text, entry).data)
+        return REJECT(p, KW_EINVALID, "Duplicate %s found: it can be defined only once", row->name);
+    for (struct kw_arg rest = kw_arg_of(p->value.text); rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        bool replaces = kw_arg_same(key_of(line), key_of(entry));
+        bool precedes = kw_config_is_keyed(row) && find_name(row, key_of(entry)) < find_name(row, key_of(line));
+        if (!placed && (replaces || precedes)) {
+            append_line(&table, entry, &entries);
+            placed = true;
+        }
+        if (!replaces) append_line(&table, line, &entries);
     }
-    value->text = kw_strndup_try(token->data, token->len);
-    return value->text ? 0 : KW_ENOMEM;
+    if (!placed) append_line(&table, entry, &entries);
+    kw_config_value_deinit(&p->value);
+    p->value.text = table.data;
+    if (entries <= KW_CONFIG_TABLE_ENTRIES_MAX) return 0;
+    return REJECT(p, KW_ELIMIT, "more than %d entries", KW_CONFIG_TABLE_ENTRIES_MAX);
 }
 
-/* Checks the constraints common to all types: a bounded length and no NUL bytes. */
-static int check_tokens(const struct kw_arg *tokens, size_t count, char *why, size_t why_size) {
+/* Appends one field in the canonical form for its shape letter. */
+static int append_field(struct kw_config_parser *p, char letter, struct kw_arg field, struct kw_str *entry) {
+    char quoted[48];
+    long long value;
+    snprintf(quoted, sizeof(quoted), "'%.40s'", field.data);
+    switch (letter) {
+    case 'e':
+        value = find_name(p->row, field);
+        if (value < 0) return reject_name(p, quoted);
+        kw_config_append_token(entry, kw_arg_of(p->row->names[value]));
+        return 0;
+    case 'b':
+        if (kw_config_parse_bytes(field.data, field.len, &value)) break;
+        return REJECT(p, KW_EINVALID, "%s must be a memory value (such as 100, 64kb, 1gb)", quoted);
+    case 'd':
+    case 'i':
+        if (kw_arg_int(&field, &value) && value >= 0) break;
+        if (letter == 'd' && kw_duration_parse(field.data, field.len, KW_SECOND, &value) == 0) break;
+        return REJECT(p, KW_EINVALID, "%s must be a non-negative integer", quoted);
+    default: kw_config_append_token(entry, field); return 0;
+    }
+    kw_str_printf(entry, "%lld", value);
+    return 0;
+}
+
+static int add_entry(struct kw_config_parser *p, const struct kw_arg *fields, size_t count) {
+    struct kw_str entry = {0};
+    int rc = 0;
+    for (size_t i = 0; i < count && rc == 0; i++) {
+        if (i > 0) kw_str_append_text(&entry, " ");
+        rc = append_field(p, p->row->shape ? p->row->shape[i] : 's', fields[i], &entry);
+    }
+    if (rc == 0) rc = validate(p, entry.data);
+    if (rc == 0) rc = merge(p, (struct kw_arg){entry.data, entry.len});
+    kw_str_deinit(&entry);
+    return rc;
+}
+
+/* Adds the entry of one line, or several if the shape fixes their width, to those of the earlier lines. */
+static int parse_table(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count) {
+    KW_ASSERT(p->row->type == KW_CONFIG_TABLE && count > 0);
+    if (!p->value.text) p->value.text = kw_strdup(p->base ? p->base : "");
+    if (count == 1 && tokens[0].len == 0 && !kw_config_is_keyed(p->row)) {
+        explicit_bzero(p->value.text, strlen(p->value.text)); /* a lone "" clears the table */
+        return 0;
+    }
+    size_t width = p->row->shape ? strlen(p->row->shape) : count;
+    if (count % width != 0)
+        return REJECT(p, KW_EINVALID, "wrong number of arguments: expected %zu per entry, got %zu", width, count);
+    int rc = 0;
+    for (size_t i = 0; i < count && rc == 0; i += width) rc = add_entry(p, tokens + i, width);
+    return rc;
+}
+
+/* ---- any type ---- */
+
+/* Checks the number of tokens, that they have no NUL bytes, and that their total length is at most `len_max`. */
+static int check_tokens(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count, size_t len_max) {
+    if (count == 0) return REJECT(p, KW_EINVALID, "wrong number of arguments: a value is required");
+    if (count > 1 && p->row->type != KW_CONFIG_LIST && p->row->type != KW_CONFIG_TABLE) {
+        const char *hint = p->row->type == KW_CONFIG_STRING ? " (quote values that contain spaces)" : "";
+        if (tokens[1].data[0] == '#') hint = " (put comments on their own line)";
+        return REJECT(p, KW_EINVALID, "wrong number of arguments: expected 1, got %zu%s", count, hint);
+    }
     size_t total = 0;
     for (size_t i = 0; i < count; i++) {
         if (memchr(tokens[i].data, '\0', tokens[i].len))
-            return kw_error_explain(KW_EINVALID, why, why_size, "argument must not contain a NUL byte");
+            return REJECT(p, KW_EINVALID, "argument must not contain a NUL byte");
         total += tokens[i].len + 1;
     }
-    if (total <= KW_CONFIG_VALUE_MAX) return 0;
-    return kw_error_explain(KW_ELIMIT, why, why_size, "argument is longer than %zu bytes", KW_CONFIG_VALUE_MAX);
+    return total <= len_max ? 0 : REJECT(p, KW_ELIMIT, "argument is longer than %zu bytes", len_max);
 }
 
-static int check_arity(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, char *why,
-                       size_t why_size) {
-    bool one = row->type != KW_CONFIG_LIST && row->type != KW_CONFIG_TABLE;
-    if (count == 1 || (count > 1 && !one)) return 0;
-    if (count == 0)
-        return kw_error_explain(KW_EINVALID, why, why_size, "wrong number of arguments: a value is required");
-    bool comment = tokens[1].len > 0 && tokens[1].data[0] == '#';
-    return kw_error_explain(KW_EINVALID, why, why_size, "wrong number of arguments: expected 1, got %zu%s", count,
-                            comment ? " (put comments on their own line)"
-                                    : (row->type == KW_CONFIG_STRING ? " (quote values that contain spaces)" : ""));
-}
-
-int kw_config_value_parse(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, const char *base,
-                          bool hooks, struct kw_config_value *value, char *why, size_t why_size) {
-    *value = (struct kw_config_value){0};
-    snprintf(why, why_size, "%s", kw_error_text(KW_ENOMEM)); /* every other failure overwrites this text */
-    int rc = check_arity(row, tokens, count, why, why_size);
-    if (rc == 0) rc = check_tokens(tokens, count, why, why_size);
+int kw_config_parse(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count) {
+    int rc = check_tokens(p, tokens, count, KW_CONFIG_VALUE_MAX);
     if (rc) return rc;
-    if (row->type == KW_CONFIG_LIST) {
-        return kw_config_list_parse(row, tokens, count, hooks, &value->text, why, why_size);
+    if (p->row->type == KW_CONFIG_LIST) {
+        rc = parse_list(p, tokens, count);
+    } else if (p->row->type == KW_CONFIG_TABLE) {
+        rc = parse_table(p, tokens, count);
+    } else {
+        rc = parse_scalar(p, tokens);
+        if (rc == 0) rc = validate(p, tokens[0].data);
     }
-    if (row->type == KW_CONFIG_TABLE) {
-        return kw_config_table_parse(row, tokens, count, base, hooks, &value->text, why, why_size);
-    }
-    if (kw_config_is_secret(row) && strcmp(tokens[0].data, KW_SECRET_REDACTED) == 0)
-        return kw_error_explain(KW_EINVALID, why, why_size,
-                                "%s is the placeholder that CONFIG GET shows for a secret: use the actual secret",
-                                KW_SECRET_REDACTED);
-    rc = parse_scalar(row, &tokens[0], value, why, why_size);
-    if (rc == 0 && hooks && row->validate) {
-        rc = row->validate(tokens[0].data, why, why_size);
-        if (rc) kw_config_value_deinit(row, value);
-    }
+    if (rc) kw_config_value_deinit(&p->value);
     return rc;
 }
 
-/* Parses a table from text with one entry per line, or several if the shape fixes their width. */
-static int parse_table_text(const struct kw_config_row *row, const char *text, size_t len, const char *base, bool hooks,
-                            struct kw_config_value *value, char *why, size_t why_size) {
-    bool any = false;
-    for (struct kw_arg rest = {text, len}; rest.len > 0;) {
-        struct kw_arg line = kw_arg_cut(&rest, '\n');
-        struct kw_config_tokens tokens;
-        struct kw_config_value merged = {0};
-        int rc = kw_config_tokens_split(&tokens, line.data, line.len);
-        if (rc == KW_EINVALID) snprintf(why, why_size, "unbalanced quotes");
-        if (rc == 0 && tokens.count > 0) {
-            rc = kw_config_value_parse(row, tokens.items, tokens.count, any ? value->text : base, hooks, &merged, why,
-                                       why_size);
-            if (rc == 0) {
-                kw_config_value_deinit(row, value);
-                *value = merged;
-                any = true;
-            }
-        }
+static int parse_table_text(struct kw_config_parser *p, struct kw_arg rest) {
+    int rc = check_tokens(p, &rest, 1, KW_CONFIG_FILE_MAX);
+    while (rc == 0 && rest.len > 0) {
+        struct kw_args tokens = {0};
+        if (!kw_config_tokens_split(&tokens, kw_arg_cut(&rest, '\n'))) rc = REJECT(p, KW_EINVALID, "unbalanced quotes");
+        if (rc == 0 && tokens.argc > 0) rc = kw_config_parse(p, tokens.argv, tokens.argc);
         kw_config_tokens_deinit(&tokens);
-        if (rc) {
-            kw_config_value_deinit(row, value);
-            return rc;
-        }
     }
-    if (any) return 0;
-    struct kw_arg empty = {"", 0};
-    return kw_config_value_parse(row, &empty, 1, base, hooks, value, why, why_size);
+    if (rc) kw_config_value_deinit(&p->value);
+    return rc || p->value.text ? rc : kw_config_parse(p, &(struct kw_arg){"", 0}, 1);
 }
 
-int kw_config_value_parse_text(const struct kw_config_row *row, const char *text, size_t len, const char *base,
-                               bool hooks, struct kw_config_value *value, char *why, size_t why_size) {
-    *value = (struct kw_config_value){0};
-    snprintf(why, why_size, "%s", kw_error_text(KW_ENOMEM));
-    if (memchr(text, '\0', len))
-        return kw_error_explain(KW_EINVALID, why, why_size, "argument must not contain a NUL byte");
-    if (row->type == KW_CONFIG_TABLE) return parse_table_text(row, text, len, base, hooks, value, why, why_size);
-    char *copy = kw_strndup_try(text, len); /* a command's arguments are not NUL-terminated */
-    if (!copy) return KW_ENOMEM;
-    struct kw_arg token = {copy, len};
-    int rc = kw_config_value_parse(row, &token, 1, base, hooks, value, why, why_size);
-    explicit_bzero(copy, len);
-    kw_free(copy);
+int kw_config_parse_text(struct kw_config_parser *p, struct kw_arg text) {
+    if (p->row->type == KW_CONFIG_TABLE) return parse_table_text(p, text);
+    int rc = check_tokens(p, &text, 1, KW_CONFIG_VALUE_MAX);
+    if (rc) return rc;
+    struct kw_args copy = {0}; /* a command's arguments are not NUL-terminated */
+    kw_args_add(&copy, &text, 1);
+    rc = kw_config_parse(p, copy.argv, 1);
+    kw_config_tokens_deinit(&copy);
     return rc;
-}
-
-/* ---- formatting ---- */
-
-char *kw_config_value_format(const struct kw_config_row *row, const struct kw_config_value *value) {
-    char number[32];
-    snprintf(number, sizeof(number), row->flags & KW_CONFIG_OCTAL ? "%llo" : "%lld", value->number);
-    const char *shown = kw_config_is_text(row) ? value->text : number;
-    if (row->type == KW_CONFIG_BOOL) shown = value->number ? "yes" : "no";
-    if (row->type == KW_CONFIG_ENUM) shown = row->names[value->number];
-    char *text = kw_strndup_try(shown, strlen(shown));
-    if (text && row->type == KW_CONFIG_TABLE && kw_config_table_keyed(row)) {
-        for (char *c = text; *c; c++) { /* Redis prints client-output-buffer-limit on one line */
-            if (*c == '\n') *c = ' ';
-        }
-    }
-    return text;
 }

@@ -7,7 +7,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
 #include "base/config/config.h"
 #include "base/error.h"
@@ -70,21 +69,23 @@ static void check_get_set(const struct kw_config *cfg, const struct settings *ex
 
 static void check_rewrite(struct kw_config *cfg, const struct settings *expected, const char *old, size_t old_len) {
     struct kw_config_error err = {""};
-    char *text, *again;
-    size_t len, again_len;
-    int rc = kw_config_rewrite_text(cfg, NULL, old, old_len, &text, &len, &err);
+    struct kw_str text = {0}, again = {0};
+    int rc = kw_config_rewrite_text(cfg, NULL, (struct kw_arg){old, old_len}, &text, &err);
     KW_ASSERT(rc == 0 || rc == KW_ELIMIT);
-    if (rc) return;
+    if (rc) {
+        kw_str_deinit(&text);
+        return;
+    }
 
     struct settings copy;
     struct kw_config *other = kw_config_new(rows, KW_ARRAY_LEN(rows), &copy);
-    KW_ASSERT(kw_config_load_text(other, "rewritten", text, len, &err) == 0);
+    KW_ASSERT(kw_config_load_text(other, "rewritten", text.data, text.len, &err) == 0);
     check_same(expected, &copy);
-    KW_ASSERT(kw_config_rewrite_text(other, NULL, text, len, &again, &again_len, &err) == 0);
-    KW_ASSERT(again_len == len && memcmp(again, text, len) == 0);
+    KW_ASSERT(kw_config_rewrite_text(other, NULL, (struct kw_arg){text.data, text.len}, &again, &err) == 0);
+    KW_ASSERT(again.len == text.len && memcmp(again.data, text.data, text.len) == 0);
     kw_config_free(other);
-    kw_free(again);
-    kw_free(text);
+    kw_str_deinit(&again);
+    kw_str_deinit(&text);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

@@ -15,11 +15,10 @@ static void append_markdown(struct kw_str *out, const char *text) {
 }
 
 static void print_directive(const struct kw_config_row *row, FILE *to) {
-    char type[512];
-    struct kw_str description = {0}, value = {0};
-    kw_config_describe_type(row, type, sizeof(type));
+    struct kw_str type = {0}, description = {0}, value = {0};
+    kw_config_describe_type(row, &type);
     append_markdown(&description, row->help);
-    append_markdown(&value, type);
+    append_markdown(&value, type.data);
     if (row->unit) kw_str_printf(&value, " (%s)", row->unit);
 
     fprintf(to, "\n### `%s`\n\n", row->name);
@@ -34,6 +33,7 @@ static void print_directive(const struct kw_config_row *row, FILE *to) {
         fputs("unset", to);
     }
     fputs(row->flags & KW_CONFIG_MUTABLE ? ".\n" : ". Restart required.\n", to);
+    kw_str_deinit(&type);
     kw_str_deinit(&description);
     kw_str_deinit(&value);
 }

@@ -643,13 +643,12 @@ static void test_masks_secret_arguments(void **state) {
 
 static const char *rewritten(struct fixture *f, const char *old) {
     static char kept[4096];
-    char *text;
-    size_t len;
-    int rc = kw_config_rewrite_text(f->cfg, NULL, old, strlen(old), &text, &len, &f->err);
+    struct kw_str text = {0};
+    int rc = kw_config_rewrite_text(f->cfg, NULL, kw_arg_of(old), &text, &f->err);
     if (rc) fail_msg("%s", f->err.text);
-    assert_int_equal(strlen(text), len);
-    snprintf(kept, sizeof(kept), "%s", text);
-    kw_free(text);
+    assert_int_equal(strlen(text.data), text.len);
+    snprintf(kept, sizeof(kept), "%s", text.data);
+    kw_str_deinit(&text);
     return kept;
 }
 
@@ -810,69 +809,22 @@ static void test_rewrite_on_full_disk(void **state) {
 
 /* ---- memory ---- */
 
-static const char everything[] = "port 5\ncross-slot gather\nlogfile \"a b\"\nbind a,b\nsave 1 2\nfamily \"x y\" z\n"
-                                 "client-output-buffer-limit pubsub 1 2 3\nrequirepass pw\n";
-
-static void test_out_of_memory_while_loading(void **state) {
+static void test_rejects_oversized_values(void **state) {
     struct fixture *f = *state;
-    const char *path = put_file(f, "k.conf", everything);
-    long nth = 1;
-    for (;; nth++) {
-        kw_alloc_fail_nth(nth);
-        f->err.text[0] = '\0';
-        int rc = kw_config_load_file(f->cfg, path, &f->err);
-        kw_alloc_fail_nth(0);
-        if (rc == 0) break;
-        assert_int_equal(rc, KW_ENOMEM);
-        assert_non_null(strstr(f->err.text, "out of memory"));
-    }
-    assert_true(nth > 10);
-    for (nth = 1;; nth++) {
-        kw_alloc_fail_nth(nth);
-        int rc = load_args(f, "--port", "6", "--timeout=5", "--bind", "x", "y");
-        kw_alloc_fail_nth(0);
-        if (rc == 0) break;
-        assert_int_equal(rc, KW_ENOMEM);
-    }
-    assert_true(nth > 3);
+    char *huge = calloc(1, KW_CONFIG_FILE_MAX + 1);
+    memset(huge, ' ', KW_CONFIG_FILE_MAX);
+    assert_int_equal(SET(f, "timeout", "5", "bind", huge), KW_ELIMIT);
+    assert_int_equal(SET(f, "timeout", "5", "family", huge), KW_ELIMIT);
+    assert_int_equal(f->set.timeout, 0); /* still atomic */
+    free(huge);
 }
 
 static void test_out_of_memory_at_run_time(void **state) {
     struct fixture *f = *state;
-    long nth = 1;
-    for (;; nth++) {
-        kw_alloc_fail_nth(nth);
-        int rc = SET(f, "timeout", "5", "bind", "x y", "family", "a b\nc d", "requirepass", "pw");
-        kw_alloc_fail_nth(0);
-        if (rc == 0) break;
-        assert_int_equal(rc, KW_ENOMEM);
-        assert_int_equal(f->set.timeout, 0); /* still atomic */
-        assert_string_equal(f->set.bind, "* -::*");
-        assert_string_equal(f->set.families, "");
-    }
-    assert_true(nth > 5);
     char seen[512] = "";
     struct kw_arg all = {"*", 1};
     kw_alloc_fail_nth(2);
     assert_int_equal(kw_config_get(f->cfg, &all, 1, append_name, seen), KW_ENOMEM);
-}
-
-static void test_out_of_memory_while_rewriting(void **state) {
-    struct fixture *f = *state;
-    const char *path = put_file(f, "k.conf", everything);
-    assert_int_equal(kw_config_load_file(f->cfg, path, &f->err), 0);
-    assert_int_equal(SET(f, "timeout", "5", "bind", "x y", "family", "c d\na b", "save", "9 9"), 0);
-    long nth = 1;
-    for (;; nth++) {
-        kw_alloc_fail_nth(nth);
-        int rc = kw_config_rewrite(f->cfg, NULL, &f->err);
-        kw_alloc_fail_nth(0);
-        if (rc == 0) break;
-        assert_int_equal(rc, KW_ENOMEM);
-        assert_string_equal(get_file(path), everything);
-    }
-    assert_true(nth > 50);
-    assert_int_equal(files_in(f->dir), 1);
 }
 
 /* ---- generated documentation ---- */
@@ -994,9 +946,8 @@ int main(void) {
         CASE(test_rewrite_with_include),
         CASE(test_rewrite_errors),
         CASE(test_rewrite_on_full_disk),
-        CASE(test_out_of_memory_while_loading),
+        CASE(test_rejects_oversized_values),
         CASE(test_out_of_memory_at_run_time),
-        CASE(test_out_of_memory_while_rewriting),
         CASE(test_generates_help_and_reference),
         cmocka_unit_test(test_glob),
         cmocka_unit_test(test_glob_takes_no_exponential_time),
