@@ -23,7 +23,6 @@
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/net/stream_internal.h"
-#include "base/tls/context.h"
 
 enum {
     RECORD_MAX = SSL3_RT_MAX_PLAIN_LENGTH,

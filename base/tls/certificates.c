@@ -1,5 +1,5 @@
 /*
- * Owns the active TLS contexts. They are reference-counted, so the lock is held only to take a reference. Each new
+ * Builds and owns the TLS contexts. They are reference-counted, so the lock is held only to take a reference. Each new
  * context has new ticket keys, so a session verified by the old CAs cannot be resumed under the new ones.
  */
 #include "base/tls/certificates.h"
@@ -9,15 +9,18 @@
 #include <limits.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
+#include <openssl/x509v3.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <time.h>
+#include <unistd.h>
 
+#include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/tls/context.h"
 
 enum { HANDSHAKE_TIMEOUT_MS = 10000 };
+enum { SESSION_CACHE_SIZE = 20480, SESSION_TIMEOUT_S = 300 }; /* as in Redis */
 
 struct loaded {
     SSL_CTX *server, *client; /* owned references; NULL if not needed */
@@ -31,6 +34,173 @@ static struct {
     struct loaded loaded;
     struct kw_tls_stats stats;
 } tls = {.lock = PTHREAD_MUTEX_INITIALIZER};
+
+/* ---- building a context; the first step that fails records the reason ---- */
+
+struct build {
+    SSL_CTX *ctx;
+    char *why;
+    size_t why_size;
+};
+
+static const struct {
+    const char *name;
+    uint64_t off;
+} versions[] = {
+    {"tlsv1", SSL_OP_NO_TLSv1},
+    {"tlsv1.1", SSL_OP_NO_TLSv1_1},
+    {"tlsv1.2", SSL_OP_NO_TLSv1_2},
+    {"tlsv1.3", SSL_OP_NO_TLSv1_3},
+};
+
+const char *kw_tls_reason(void) {
+    unsigned long first = ERR_get_error();
+    ERR_clear_error();
+    int reason = ERR_GET_REASON(first);
+    if (ERR_SYSTEM_ERROR(first)) return strerror(reason);
+    if (ERR_GET_LIB(first) == ERR_LIB_SSL && reason == SSL_R_WRONG_VERSION_NUMBER) return "the peer is not using TLS";
+    if (ERR_GET_LIB(first) == ERR_LIB_PEM && reason == PEM_R_NO_START_LINE) return "not in PEM format";
+    const char *text = ERR_reason_error_string(first);
+    return text ? text : "unknown error";
+}
+
+static bool is_set(const char *text) {
+    return text && text[0];
+}
+
+static bool build_error(struct build *build, const char *what, const char *value, const char *reason) {
+    snprintf(build->why, build->why_size, "%s '%s': %s", what, value, reason);
+    return false;
+}
+
+static bool set_protocols(struct build *build) {
+    const char *list = is_set(tls.settings->protocols) ? tls.settings->protocols : "TLSv1.2 TLSv1.3";
+    const char *cursor = list;
+    uint64_t off = SSL_OP_NO_SSL_MASK;
+    struct kw_arg item;
+    while ((item.data = kw_config_list_next(&cursor, &item.len))) {
+        size_t i = 0;
+        while (i < KW_ARRAY_LEN(versions) && !kw_arg_is(&item, versions[i].name)) i++;
+        if (i == KW_ARRAY_LEN(versions)) break;
+        off &= ~versions[i].off;
+    }
+    if (item.data || off == SSL_OP_NO_SSL_MASK) {
+        return build_error(build, "tls-protocols", list, "valid versions are TLSv1, TLSv1.1, TLSv1.2 and TLSv1.3");
+    }
+    SSL_CTX_set_options(build->ctx, off);
+    return true;
+}
+
+static bool set_ciphers(struct build *build) {
+    const struct kw_tls_settings *settings = tls.settings;
+    if (is_set(settings->ciphers) && !SSL_CTX_set_cipher_list(build->ctx, settings->ciphers)) {
+        return build_error(build, "tls-ciphers", settings->ciphers, kw_tls_reason());
+    }
+    if (is_set(settings->ciphersuites) && !SSL_CTX_set_ciphersuites(build->ctx, settings->ciphersuites)) {
+        return build_error(build, "tls-ciphersuites", settings->ciphersuites, kw_tls_reason());
+    }
+    return true;
+}
+
+static bool set_ca_certs(struct build *build) {
+    const char *file = tls.settings->ca_cert_file, *dir = tls.settings->ca_cert_dir;
+    if (is_set(file) && !SSL_CTX_load_verify_file(build->ctx, file)) {
+        return build_error(build, "CA certificate", file, kw_tls_reason());
+    }
+    /* OpenSSL reads the directory only during handshakes, so check it now. */
+    if (is_set(dir) && (access(dir, X_OK) != 0 || !SSL_CTX_load_verify_dir(build->ctx, dir))) {
+        return build_error(build, "CA directory", dir, "cannot be opened");
+    }
+    return true;
+}
+
+struct passphrase {
+    const char *text;
+    bool requested;
+};
+
+/* Supplies the key passphrase. Without this callback, OpenSSL would prompt on the terminal. */
+static int passphrase_cb(char *out, int size, int writing KW_UNUSED, void *ctx) {
+    struct passphrase *passphrase = ctx;
+    if (!passphrase) return -1;
+    passphrase->requested = true;
+    int len = snprintf(out, (size_t)size, "%s", passphrase->text ? passphrase->text : "");
+    return len < size ? len : -1;
+}
+
+static bool set_identity(struct build *build, const struct kw_tls_identity *identity) {
+    const char *cert = identity->cert_file, *key = identity->key_file;
+    struct passphrase passphrase = {.text = tls.settings->key_pass};
+    if (!is_set(cert)) return true;
+    if (!is_set(key)) return build_error(build, "certificate", cert, "no private key is configured");
+    SSL_CTX_set_default_passwd_cb(build->ctx, passphrase_cb);
+    SSL_CTX_set_default_passwd_cb_userdata(build->ctx, &passphrase);
+    bool loaded = SSL_CTX_use_PrivateKey_file(build->ctx, key, SSL_FILETYPE_PEM) == 1;
+    SSL_CTX_set_default_passwd_cb_userdata(build->ctx, NULL);
+    if (!loaded) {
+        return build_error(build, "private key", key,
+                           passphrase.requested ? "wrong or missing passphrase" : kw_tls_reason());
+    }
+    if (SSL_CTX_use_certificate_chain_file(build->ctx, cert) != 1)
+        return build_error(build, "certificate", cert, kw_tls_reason());
+    return SSL_CTX_check_private_key(build->ctx) ||
+           build_error(build, "private key", key, "does not match the certificate");
+}
+
+/* All threads share the context, including its session cache and ticket keys. */
+static void set_server_options(SSL_CTX *ctx) {
+    static const int verify[] = {
+        [KW_TLS_AUTH_NO] = SSL_VERIFY_NONE,
+        [KW_TLS_AUTH_YES] = SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT,
+        [KW_TLS_AUTH_OPTIONAL] = SSL_VERIFY_PEER,
+    };
+    static const unsigned char scope[] = "clients";
+    SSL_CTX_set_dh_auto(ctx, 1);
+    SSL_CTX_set_verify(ctx, verify[tls.settings->auth_clients], NULL);
+    SSL_CTX_set_session_id_context(ctx, scope, sizeof(scope));
+    SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_SERVER);
+    SSL_CTX_sess_set_cache_size(ctx, SESSION_CACHE_SIZE);
+    SSL_CTX_set_timeout(ctx, SESSION_TIMEOUT_S);
+    SSL_CTX_set_num_tickets(ctx, 1);
+}
+
+static bool set_common(struct build *build, const struct kw_tls_identity *identity) {
+    if (!build->ctx) return build_error(build, "library", "OpenSSL", kw_tls_reason());
+    SSL_CTX_set_options(build->ctx, SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION);
+    SSL_CTX_set_mode(build->ctx, SSL_MODE_RELEASE_BUFFERS); /* saves 33 KiB per idle connection */
+    SSL_CTX_set_read_ahead(build->ctx, 1);                  /* otherwise each record takes two system calls */
+    return set_protocols(build) && set_ciphers(build) && set_ca_certs(build) && set_identity(build, identity);
+}
+
+/* OpenSSL caches a certificate's extensions on first use. Trigger that now, before threads share it. */
+static void cache_extensions(SSL_CTX *ctx) {
+    STACK_OF(X509_OBJECT) *ca_certs = X509_STORE_get0_objects(SSL_CTX_get_cert_store(ctx));
+    for (int i = 0; i < sk_X509_OBJECT_num(ca_certs); i++) {
+        X509 *ca_cert = X509_OBJECT_get0_X509(sk_X509_OBJECT_value(ca_certs, i));
+        if (ca_cert) (void)X509_get_extension_flags(ca_cert);
+    }
+    X509 *local_cert = SSL_CTX_get0_certificate(ctx);
+    if (local_cert) (void)X509_get_extension_flags(local_cert);
+}
+
+/* Returns a context for incoming or outgoing connections, or NULL with the file or directive at fault in `why`. */
+static SSL_CTX *context_new(bool is_server, char *why, size_t why_size) {
+    const struct kw_tls_settings *settings = tls.settings;
+    struct build build = {SSL_CTX_new(is_server ? TLS_server_method() : TLS_client_method()), why, why_size};
+    if (!set_common(&build, is_server || !is_set(settings->client.cert_file) ? &settings->server : &settings->client)) {
+        SSL_CTX_free(build.ctx);
+        build.ctx = NULL;
+    } else if (is_server) {
+        set_server_options(build.ctx);
+    } else {
+        SSL_CTX_set_verify(build.ctx, SSL_VERIFY_PEER, NULL);
+        if (!is_set(settings->ca_cert_file) && !is_set(settings->ca_cert_dir))
+            SSL_CTX_set_default_verify_paths(build.ctx);
+    }
+    if (build.ctx) cache_extensions(build.ctx);
+    ERR_clear_error(); /* a stale error would be attributed to this thread's next connection */
+    return build.ctx;
+}
 
 /* ---- loading ---- */
 
@@ -79,16 +249,10 @@ static int load(char *why, size_t why_size) {
     struct loaded fresh = {.verify_host = settings->verify_host};
     const char *missing = find_missing_setting(settings);
     if (missing) return kw_error_explain(KW_EINVALID, why, why_size, "%s", missing);
-    if (tls.uses.accepts) {
-        fresh.server = kw_tls_context_server(settings, why, why_size);
-        if (!fresh.server) return KW_EINVALID;
-    }
-    if (dials_any()) {
-        fresh.client = kw_tls_context_client(settings, why, why_size);
-        if (!fresh.client) {
-            SSL_CTX_free(fresh.server);
-            return KW_EINVALID;
-        }
+    if (tls.uses.accepts && !(fresh.server = context_new(true, why, why_size))) return KW_EINVALID;
+    if (dials_any() && !(fresh.client = context_new(false, why, why_size))) {
+        SSL_CTX_free(fresh.server);
+        return KW_EINVALID;
     }
     install(fresh);
     return 0;

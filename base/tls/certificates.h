@@ -9,8 +9,7 @@
 #include "base/str.h"
 #include "base/tls/settings.h"
 
-/* The kinds of peer that a process connects to. An external one is the source of an import or the target of an export.
- */
+/* The kinds of peer that a process connects to. An external one is an import's source or an export's target. */
 enum kw_tls_peer {
     KW_TLS_NODES,
     KW_TLS_META,
@@ -60,6 +59,9 @@ bool kw_tls_enabled_for(enum kw_tls_peer peer);
  * Stores the handshake timeout in `timeout_ms`. Returns NULL if out of memory.
  */
 SSL *kw_tls_connection_new(enum kw_tls_role role, const char *host, uint64_t *timeout_ms);
+
+/* Returns a static description of this thread's last OpenSSL failure, and clears its error queue. */
+const char *kw_tls_reason(void);
 
 enum kw_tls_outcome { KW_TLS_FULL, KW_TLS_RESUMED, KW_TLS_FAILED, KW_TLS_OUTCOMES };
 
