@@ -9,8 +9,6 @@
 
 enum { DEPTH_MAX = 16 };
 
-static bool append_value(struct kw_str *out, struct kw_resp_cursor *cursor, unsigned depth);
-
 static bool needs_escaping(struct kw_arg text) {
     for (size_t i = 0; i < text.len; i++) {
         if (text.data[i] < ' ' || text.data[i] > '~' || text.data[i] == '"' || text.data[i] == '\\') return true;
@@ -36,18 +34,6 @@ static bool append_key(struct kw_str *out, struct kw_resp_cursor *cursor) {
     return true;
 }
 
-static bool append_aggregate(struct kw_str *out, struct kw_resp_cursor *cursor, const struct kw_resp_item *header,
-                             unsigned depth) {
-    bool map = header->type == '%';
-    kw_str_append(out, map ? "{" : "[", 1);
-    for (uint64_t i = 0; i < header->count; i += map ? 2 : 1) {
-        if (i > 0) kw_str_append(out, ",", 1);
-        if ((map && !append_key(out, cursor)) || !append_value(out, cursor, depth + 1)) return false;
-    }
-    kw_str_append(out, map ? "}" : "]", 1);
-    return true;
-}
-
 static bool append_value(struct kw_str *out, struct kw_resp_cursor *cursor, unsigned depth) {
     struct kw_resp_item item;
     long long number;
@@ -62,9 +48,17 @@ static bool append_value(struct kw_str *out, struct kw_resp_cursor *cursor, unsi
         return true;
     case '*':
     case '~':
-    case '%': return append_aggregate(out, cursor, &item, depth);
+    case '%': break;
     default: return false;
     }
+    bool map = item.type == '%';
+    kw_str_append(out, map ? "{" : "[", 1);
+    for (uint64_t i = 0; i < item.count; i += map ? 2 : 1) {
+        if (i > 0) kw_str_append(out, ",", 1);
+        if ((map && !append_key(out, cursor)) || !append_value(out, cursor, depth + 1)) return false;
+    }
+    kw_str_append(out, map ? "}" : "]", 1);
+    return true;
 }
 
 void kw_json_append_resp(struct kw_str *out, const char *resp, size_t len) {

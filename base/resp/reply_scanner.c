@@ -68,12 +68,6 @@ static bool header_done(struct kw_reply_scan *scan) {
     return scan->pending <= PENDING_MAX;
 }
 
-static enum kw_reply_result done(struct kw_reply_scan *scan, size_t *used, size_t at) {
-    *used = at;
-    scan->state = STATE_TYPE;
-    return KW_REPLY_DONE;
-}
-
 static bool step_number(struct kw_reply_scan *scan, char c) {
     if (c == '\r') {
         scan->state = STATE_NUMBER_LF;
@@ -160,8 +154,7 @@ static KW_NOINLINE enum kw_reply_result scan_in_steps(struct kw_reply_scan *scan
         switch (scan->state) {
         case STATE_TYPE:
             i += skip_elements_fast(scan, buf + i, len - i);
-            if (i > 0 && scan->pending == 0) return done(scan, used, i);
-            if (i == len) break;
+            if (i == len || (i > 0 && scan->pending == 0)) break;
             if (!step_type(scan, buf[i++])) return KW_REPLY_ERROR;
             break;
         case STATE_UNWRAP:
@@ -173,17 +166,13 @@ static KW_NOINLINE enum kw_reply_result scan_in_steps(struct kw_reply_scan *scan
             break;
         case STATE_NUMBER_LF:
             if (buf[i++] != '\n' || !header_done(scan)) return KW_REPLY_ERROR;
-            if (scan->pending == 0) return done(scan, used, i);
             break;
         case STATE_LINE: {
             const char *lf = memchr(buf + i, '\n', len - i);
-            if (!lf) {
-                *used = len;
-                return KW_REPLY_MORE;
-            }
-            i = (size_t)(lf - buf) + 1;
+            i = lf ? (size_t)(lf - buf) + 1 : len;
+            if (!lf) break;
             scan->state = STATE_TYPE;
-            if (--scan->pending == 0) return done(scan, used, i);
+            scan->pending--;
             break;
         }
         default: { /* STATE_SKIP */
@@ -192,13 +181,14 @@ static KW_NOINLINE enum kw_reply_result scan_in_steps(struct kw_reply_scan *scan
             i += take;
             if (scan->skip > 0) break;
             scan->state = STATE_TYPE;
-            if (--scan->pending == 0) return done(scan, used, i);
+            scan->pending--;
             break;
         }
         }
+        if (scan->pending == 0) break;
     }
-    *used = len;
-    return KW_REPLY_MORE;
+    *used = i;
+    return i > 0 && scan->pending == 0 ? KW_REPLY_DONE : KW_REPLY_MORE;
 }
 
 KW_INLINE enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, size_t len, size_t *used) {

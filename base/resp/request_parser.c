@@ -85,18 +85,8 @@ static bool args_push(struct kw_request_parse *p, size_t off, size_t len, bool b
 static size_t find_line(struct kw_request_parse *p, const char *buf, size_t len) {
     size_t from = p->scanned > p->pos ? p->scanned : p->pos;
     const char *cr = memchr(buf + from, '\r', len - from);
-    if (!cr) {
-        p->scanned = len;
-        p->need = 1;
-        return SIZE_MAX;
-    }
-    size_t at = (size_t)(cr - buf);
-    p->scanned = at;
-    if (at + 2 > len) {
-        p->need = 1;
-        return SIZE_MAX;
-    }
-    return at;
+    p->scanned = cr ? (size_t)(cr - buf) : len;
+    return p->scanned + 2 > len ? SIZE_MAX : p->scanned;
 }
 
 static enum kw_request_result step_len(struct kw_request_parse *p, const struct kw_request_limits *limits,
@@ -120,10 +110,7 @@ static enum kw_request_result step_len(struct kw_request_parse *p, const struct 
 
 static enum kw_request_result step_header(struct kw_request_parse *p, const struct kw_request_limits *limits,
                                           const char *buf, size_t len) {
-    if (p->pos >= len) {
-        p->need = 1;
-        return KW_REQUEST_MORE;
-    }
+    if (p->pos >= len) return KW_REQUEST_MORE;
     size_t cr = find_line(p, buf, len);
     if (cr == SIZE_MAX) return len - p->pos > LINE_LIMIT ? fail(p, "too big bulk count string") : KW_REQUEST_MORE;
     if (buf[p->pos] != '$') {
@@ -150,26 +137,14 @@ static enum kw_request_result step_header(struct kw_request_parse *p, const stru
 
 static enum kw_request_result step_payload(struct kw_request_parse *p, const struct kw_request_limits *limits,
                                            const char *buf, size_t len) {
-    size_t want = p->pos + (size_t)p->bulk_len + 2;
+    size_t want = p->pos + (p->state == STATE_BIG ? 0 : (size_t)p->bulk_len) + 2;
     if (want > len) {
         p->need = want - len;
         return KW_REQUEST_MORE;
     }
     if (is_bad_line_end(limits, buf + want - 2)) return fail(p, invalid_crlf);
-    if (!args_push(p, p->pos, (size_t)p->bulk_len, false)) return KW_REQUEST_NOMEM;
+    if (p->state != STATE_BIG && !args_push(p, p->pos, (size_t)p->bulk_len, false)) return KW_REQUEST_NOMEM;
     p->pos = want;
-    p->state = STATE_HEADER;
-    return KW_REQUEST_COMPLETE;
-}
-
-static enum kw_request_result step_big(struct kw_request_parse *p, const struct kw_request_limits *limits,
-                                       const char *buf, size_t len) {
-    if (p->pos + 2 > len) {
-        p->need = p->pos + 2 - len;
-        return KW_REQUEST_MORE;
-    }
-    if (is_bad_line_end(limits, buf + p->pos)) return fail(p, invalid_crlf);
-    p->pos += 2;
     p->state = STATE_HEADER;
     return KW_REQUEST_COMPLETE;
 }
@@ -196,7 +171,6 @@ static enum kw_request_result step_inline(struct kw_request_parse *p, const stru
     const char *lf = memchr(buf + p->scanned, '\n', len - p->scanned);
     if (!lf) {
         p->scanned = len;
-        p->need = 1;
         return len > LINE_LIMIT ? fail(p, "too big inline request") : KW_REQUEST_MORE;
     }
     size_t line = (size_t)(lf - buf);
@@ -241,11 +215,9 @@ static KW_INLINE enum kw_request_result parse_fast(struct kw_request_parse *p, c
 
 static KW_NOINLINE enum kw_request_result parse_slow(struct kw_request_parse *p, const struct kw_request_limits *limits,
                                                      const char *buf, size_t len) {
+    p->need = 1; /* only a payload has a known length */
     if (p->state == STATE_START) {
-        if (len == 0) {
-            p->need = 1;
-            return KW_REQUEST_MORE;
-        }
+        if (len == 0) return KW_REQUEST_MORE;
         p->state = buf[0] == '*' ? STATE_LEN : STATE_INLINE;
     }
     for (;;) {
@@ -259,8 +231,8 @@ static KW_NOINLINE enum kw_request_result parse_slow(struct kw_request_parse *p,
             }
             result = step_header(p, limits, buf, len);
             break;
-        case STATE_PAYLOAD: result = step_payload(p, limits, buf, len); break;
-        case STATE_BIG: result = step_big(p, limits, buf, len); break;
+        case STATE_PAYLOAD:
+        case STATE_BIG: result = step_payload(p, limits, buf, len); break;
         default: return step_inline(p, limits, buf, len);
         }
         if (result != KW_REQUEST_COMPLETE) return result;
@@ -296,9 +268,8 @@ bool kw_request_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_
 }
 
 size_t kw_request_next_argv(struct kw_arg *rest, struct kw_arg **argv) {
-    struct kw_request_parse parse;
+    struct kw_request_parse parse = {0};
     size_t count = 0;
-    kw_request_parse_init(&parse);
     if (rest->len && kw_request_parse(&parse, &kw_request_unlimited, rest->data, rest->len) == KW_REQUEST_COMPLETE) {
         *argv = kw_realloc(*argv, parse.argc * sizeof(**argv));
         for (; count < parse.argc; count++) {
