@@ -92,10 +92,6 @@ size_t kw_alloc_used_bytes(void) {
     len = sizeof(used);
     if (mallctl("stats.allocated", &used, &len, NULL, 0) == 0) return used;
 #endif
-#if defined(__GLIBC__)
     struct mallinfo2 info = mallinfo2();
     return info.uordblks + info.hblkhd;
-#else
-    return 0;
-#endif
 }

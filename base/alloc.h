@@ -23,7 +23,7 @@ void kw_free(void *ptr);
 /* Fault injection for tests: fails only the `nth` _try allocation (1 is the next; 0 disables). Not thread-safe. */
 void kw_alloc_fail_nth(long nth);
 
-/* Returns the bytes currently allocated, or 0 if the allocator does not report them. */
+/* Returns the bytes currently allocated. */
 size_t kw_alloc_used_bytes(void);
 /*
  * Lets the allocator return free memory to the system. Call it once before other threads start, then every few seconds

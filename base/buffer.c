@@ -46,6 +46,16 @@ static void trim_class(struct kw_pool *pool, int cls, size_t keep) {
     }
 }
 
+static void trim_segs(struct kw_pool *pool, size_t keep) {
+    while (pool->free_seg_count > keep) {
+        struct kw_seg *seg = pool->free_segs;
+        pool->free_segs = seg->next;
+        pool->free_seg_count--;
+        pool->bytes -= sizeof(*seg);
+        kw_free(seg);
+    }
+}
+
 void kw_pool_trim(struct kw_pool *pool) {
     for (int cls = 0; cls < KW_CHUNK_CLASSES; cls++) {
         size_t unneeded = pool->low_water[cls];
@@ -55,24 +65,14 @@ void kw_pool_trim(struct kw_pool *pool) {
         trim_class(pool, cls, pool->free_count[cls] - drop);
         pool->low_water[cls] = pool->free_count[cls];
     }
-    while (pool->free_seg_count > FREE_SEGS_MAX / 4) {
-        struct kw_seg *seg = pool->free_segs;
-        pool->free_segs = seg->next;
-        pool->free_seg_count--;
-        pool->bytes -= sizeof(*seg);
-        kw_free(seg);
-    }
+    trim_segs(pool, FREE_SEGS_MAX / 4);
 }
 
 void kw_pool_free(struct kw_pool *pool) {
     if (!pool) return;
     KW_ASSERT(pool->live == 0);
     for (int cls = 0; cls < KW_CHUNK_CLASSES; cls++) trim_class(pool, cls, 0);
-    while (pool->free_segs) {
-        struct kw_seg *seg = pool->free_segs;
-        pool->free_segs = seg->next;
-        kw_free(seg);
-    }
+    trim_segs(pool, 0);
     kw_free(pool);
 }
 
@@ -179,17 +179,13 @@ static KW_INLINE bool has_room(const struct kw_outq *q, size_t len) {
 
 /* Appends an empty segment in a new chunk. Returns false if out of memory. */
 static KW_NOINLINE bool add_chunk(struct kw_outq *q, struct kw_pool *pool, size_t cap) {
-    struct kw_seg *seg = seg_new_try(pool);
-    if (!seg) return false;
-    seg->chunk = kw_chunk_new_try(pool, cap);
-    if (!seg->chunk) {
-        pool->live--;
-        pool->bytes -= sizeof(*seg);
-        kw_free(seg);
+    struct kw_chunk *chunk = kw_chunk_new_try(pool, cap);
+    struct kw_seg *seg = chunk ? seg_new_try(pool) : NULL;
+    if (!seg) {
+        if (chunk) kw_chunk_unref(chunk);
         return false;
     }
-    seg->off = 0;
-    seg->len = 0;
+    *seg = (struct kw_seg){.chunk = chunk};
     push(q, seg);
     return true;
 }

@@ -1,6 +1,7 @@
 /* Durations are whole microseconds and are never rounded: a timeout of 500ms must not become 0, which disables it. */
 #include "base/duration.h"
 
+#include <ctype.h>
 #include <strings.h>
 
 #include "base/arg.h"
@@ -21,14 +22,10 @@ long long kw_duration_unit(const char *name) {
     return 0;
 }
 
-static bool is_digit(char c) {
-    return c >= '0' && c <= '9';
-}
-
 /* Appends the digits at *at to *number, and multiplies *scale by 10 for each. Returns false for none or on overflow. */
 static bool take_digits(const char **at, const char *end, long long *number, long long *scale) {
     const char *start = *at;
-    for (; *at < end && is_digit(**at); ++*at) {
+    for (; *at < end && isdigit((unsigned char)**at); ++*at) {
         if (__builtin_mul_overflow(*number, 10, number) || __builtin_add_overflow(*number, **at - '0', number) ||
             (scale && __builtin_mul_overflow(*scale, 10, scale)))
             return false;
@@ -45,7 +42,7 @@ static int take_term(const char **at, const char *end, long long *us) {
         if (!take_digits(at, end, &number, &scale)) return KW_EINVALID;
     }
     struct kw_arg suffix = {*at, 0};
-    for (; *at < end && !is_digit(**at); ++*at) suffix.len++;
+    for (; *at < end && !isdigit((unsigned char)**at); ++*at) suffix.len++;
     for (size_t i = 0; i < KW_ARRAY_LEN(units); i++) {
         if (!kw_arg_is(&suffix, units[i].suffix)) continue;
         if (__builtin_mul_overflow(number, units[i].us, &number)) break;

@@ -5,8 +5,7 @@
 
 enum { KW_MICROSECOND = 1, KW_MILLISECOND = 1000, KW_SECOND = 1000000 };
 
-/* Returns the microseconds in "seconds", "milliseconds" or "microseconds" (in any case), or 0 for other text or NULL.
- */
+/* Returns the microseconds in "seconds", "milliseconds" or "microseconds" (in any case), or else 0. Accepts NULL. */
 long long kw_duration_unit(const char *name);
 
 /*

@@ -37,7 +37,7 @@ struct line {
     const char *text;
 };
 
-/* ---- formats ---- */
+/* ---- formats; each writes a line with its newline, and returns its length ---- */
 
 static const struct level_row {
     const char *name;
@@ -61,6 +61,7 @@ static const char *time_now(char out[TIME_SIZE]) {
     return out;
 }
 
+/* Does not allocate, so it can report out of memory. */
 static int as_text(char *out, const struct line *line) {
     char now[TIME_SIZE];
     return snprintf(out, LINE_SIZE, "%s %d %c %s\n", time_now(now), (int)getpid(), levels[line->level].mark,
@@ -91,15 +92,6 @@ static int as_journal(char *out, const struct line *line) {
     return snprintf(out, LINE_SIZE, "MESSAGE=%s\nPRIORITY=%d\nSYSLOG_IDENTIFIER=%.64s\nKEYWAY_VERSION=%s%s%s\n",
                     line->text, levels[line->level].priority, program_invocation_short_name, kw_version,
                     line->subject ? "\nKEYWAY_SUBJECT=" : "", line->subject ? line->subject : "");
-}
-
-/* Formats a line with its newline and returns its length. Text does not allocate, so it can report out of memory. */
-static size_t format_line(char out[LINE_SIZE], enum kw_log_format format, const struct line *line) {
-    switch (format) {
-    case KW_LOG_JSON: return (size_t)as_json(out, line);
-    case KW_LOG_JOURNALD: return (size_t)as_journal(out, line);
-    default: return (size_t)as_text(out, line);
-    }
 }
 
 /* ---- output ---- */
@@ -234,13 +226,13 @@ static bool emit(const struct line *line, bool after_loss) {
     char bytes[1 + LINE_SIZE];
     enum kw_log_format format = (enum kw_log_format)atomic_load(&log_format);
     if (format == KW_LOG_JOURNALD) {
-        size_t len = format_line(bytes, format, line);
+        size_t len = (size_t)as_journal(bytes, line);
         if (sendto(atomic_load(&journal_fd), bytes, len, 0, (struct sockaddr *)&journal, sizeof(journal)) >= 0)
             return true;
-        format = KW_LOG_TEXT;
     }
     bytes[0] = '\n';
-    return write_nonblocking(bytes, after_loss + format_line(bytes + after_loss, format, line));
+    int len = format == KW_LOG_JSON ? as_json(bytes + after_loss, line) : as_text(bytes + after_loss, line);
+    return write_nonblocking(bytes, after_loss + (size_t)len);
 }
 
 /* Reports lost lines before the next line is written. */

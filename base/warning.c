@@ -8,6 +8,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "base/log.h"
@@ -26,12 +27,8 @@ struct warning {
 static struct warning entries[ENTRIES_MAX];
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
-/* Returns the minimum delay between the nth report and the next one, in milliseconds. */
-static uint64_t report_interval_ms(unsigned reports) {
-    static const uint64_t intervals_s[] = {0, 10, 60, 600, 3600};
-    enum { LAST = sizeof(intervals_s) / sizeof(intervals_s[0]) - 1 };
-    return intervals_s[reports < LAST ? reports : LAST] * 1000;
-}
+/* The minimum delay between the nth report and the next one. The last one repeats. */
+static const uint64_t intervals_s[] = {0, 10, 60, 600, 3600};
 
 static struct warning *find_or_add(const char *subject, const char *text, uint64_t now_ms) {
     struct warning *oldest = &entries[0];
@@ -40,10 +37,9 @@ static struct warning *find_or_add(const char *subject, const char *text, uint64
         if (strcmp(entry->subject, subject) == 0 && strcmp(entry->text, text) == 0) return entry;
         if (oldest->subject[0] && (!entry->subject[0] || entry->last_ms < oldest->last_ms)) oldest = entry;
     }
-    memset(oldest, 0, sizeof(*oldest));
+    *oldest = (struct warning){.since_ms = now_ms};
     snprintf(oldest->subject, sizeof(oldest->subject), "%s", subject);
     snprintf(oldest->text, sizeof(oldest->text), "%s", text);
-    oldest->since_ms = now_ms;
     return oldest;
 }
 
@@ -61,7 +57,7 @@ static const char *format_summary(const struct warning *entry, uint64_t until_ms
 static void report_if_due(struct warning *entry, uint64_t now_ms, uint64_t grace_ms) {
     char text[64];
     if (now_ms - entry->since_ms < grace_ms) return;
-    if (entry->reports > 0 && now_ms - entry->reported_ms < report_interval_ms(entry->reports)) return;
+    if (now_ms - entry->reported_ms < intervals_s[MIN(entry->reports, KW_ARRAY_LEN(intervals_s) - 1)] * 1000) return;
     entry->reported_ms = now_ms;
     if (entry->reports++ == 0) {
         kw_log_about(entry->subject, KW_LOG_WARNING, "%s", entry->text);

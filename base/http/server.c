@@ -9,6 +9,7 @@
 #include "base/http/server.h"
 
 #include <arpa/inet.h>
+#include <ctype.h>
 #include <fcntl.h>
 #include <openssl/evp.h>
 #include <stdio.h>
@@ -31,13 +32,9 @@ static bool split(struct kw_arg *rest, char separator, struct kw_arg *front) {
     return front->len < len;
 }
 
-static bool is_blank(char c) {
-    return c == ' ' || c == '\t';
-}
-
 static struct kw_arg trimmed(struct kw_arg text) {
-    while (text.len && is_blank(text.data[text.len - 1])) text.len--;
-    while (text.len && is_blank(text.data[0])) text = (struct kw_arg){text.data + 1, text.len - 1};
+    while (text.len && isblank((unsigned char)text.data[text.len - 1])) text.len--;
+    while (text.len && isblank((unsigned char)text.data[0])) text = (struct kw_arg){text.data + 1, text.len - 1};
     return text;
 }
 

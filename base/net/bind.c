@@ -37,10 +37,8 @@ bool kw_bind_next(const char **cursor, struct kw_bind_host *out) {
     out->host = kw_config_list_next(cursor, &out->len);
     if (!out->host) return false;
     out->optional = out->len > 1 && out->host[0] == '-';
-    if (out->optional) {
-        out->host++;
-        out->len--;
-    }
+    out->host += out->optional;
+    out->len -= out->optional;
     return true;
 }
 
@@ -115,28 +113,12 @@ int kw_bind_open(int fds[KW_BIND_MAX], const char *bind, unsigned port, int back
     const char *cursor = bind;
     int err = 0, entries = 0;
     for (; !err && kw_bind_next(&cursor, &entry); entries++) err = open_entry(&o, &entry);
-    if (!err && o.count == 0) {
-        snprintf(why, why_size,
-                 entries > 0 ? "none of the 'bind' addresses exist on this host" : "'bind' has no addresses");
-        err = KW_EINVALID;
-    }
+    if (!err && entries == 0) return kw_error_explain(KW_EINVALID, why, why_size, "'bind' has no addresses");
+    if (!err && o.count == 0)
+        return kw_error_explain(KW_EINVALID, why, why_size, "none of the 'bind' addresses exist on this host");
     if (!err) return o.count;
     while (o.count > 0) close(fds[--o.count]);
     return err;
-}
-
-/* An address in numeric form. */
-struct endpoint {
-    char host[NAME_SIZE], port[16];
-};
-
-static bool endpoint_init(struct endpoint *endpoint, const struct sockaddr *addr, socklen_t len) {
-    return getnameinfo(addr, len, endpoint->host, sizeof(endpoint->host), endpoint->port, sizeof(endpoint->port),
-                       NI_NUMERICHOST | NI_NUMERICSERV) == 0;
-}
-
-static bool is_wildcard(const struct endpoint *endpoint) {
-    return strcmp(endpoint->host, "0.0.0.0") == 0 || strcmp(endpoint->host, "::") == 0;
 }
 
 /* Returns true if the address belongs to this host, by trying to bind it. */
@@ -151,26 +133,27 @@ static bool is_local(const struct addrinfo *at) {
     return local;
 }
 
-static bool reaches(const struct endpoint *bound, int family, const struct addrinfo *found) {
-    for (const struct addrinfo *at = found; at; at = at->ai_next) {
-        struct endpoint endpoint;
-        if (at->ai_family != family || !endpoint_init(&endpoint, at->ai_addr, at->ai_addrlen)) continue;
-        /* A connection to 0.0.0.0 or :: reaches this host. */
-        if (is_wildcard(&endpoint) || (is_wildcard(bound) ? is_local(at) : strcmp(bound->host, endpoint.host) == 0))
-            return true;
-    }
-    return false;
+/* Returns true if a connection to `at` reaches a socket of its family that is bound to the numeric address `bound`. */
+static bool reaches(const struct addrinfo *at, const char *bound) {
+    char host[NAME_SIZE];
+    if (getnameinfo(at->ai_addr, at->ai_addrlen, host, sizeof(host), NULL, 0, NI_NUMERICHOST) != 0) return false;
+    if (kw_bind_is_wildcard(host, strlen(host))) return true; /* a connection to 0.0.0.0 or :: reaches this host */
+    return kw_bind_is_wildcard(bound, strlen(bound)) ? is_local(at) : strcmp(bound, host) == 0;
 }
 
 bool kw_bind_listens_on(int fd, const char *host, unsigned port) {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *found;
-    struct sockaddr_storage addr = {0};
-    struct endpoint bound;
-    socklen_t len = sizeof(addr);
-    if (getsockname(fd, (struct sockaddr *)&addr, &len) != 0 || !endpoint_init(&bound, (struct sockaddr *)&addr, len))
+    struct sockaddr_storage storage = {0};
+    struct sockaddr *addr = (struct sockaddr *)&storage;
+    char bound[NAME_SIZE], service[16];
+    socklen_t len = sizeof(storage);
+    if (getsockname(fd, addr, &len) != 0 ||
+        getnameinfo(addr, len, bound, sizeof(bound), service, sizeof(service), NI_NUMERICHOST | NI_NUMERICSERV) != 0)
         return false;
-    if (strtoul(bound.port, NULL, 10) != port || getaddrinfo(host, NULL, &hints, &found) != 0) return false;
-    bool listening = reaches(&bound, addr.ss_family, found);
+    if (strtoul(service, NULL, 10) != port || getaddrinfo(host, NULL, &hints, &found) != 0) return false;
+    bool listening = false;
+    for (const struct addrinfo *at = found; at && !listening; at = at->ai_next)
+        listening = at->ai_family == storage.ss_family && reaches(at, bound);
     freeaddrinfo(found);
     return listening;
 }

@@ -87,11 +87,10 @@ static void set_option(int fd, int level, int option, unsigned value) {
     setsockopt(fd, level, option, &as_int, sizeof(as_int));
 }
 
-static void on_ready(uv_poll_t *poll, int status, int events) {
+static void on_ready(uv_poll_t *poll, int status, int events KW_UNUSED) {
     struct kw_dial *dial = KW_CONTAINER_OF(poll, struct kw_dial, poll);
     int err = 0;
     socklen_t len = sizeof(err);
-    (void)events;
     if (getsockopt(dial->fd, SOL_SOCKET, SO_ERROR, &err, &len) != 0) err = errno;
     if (err != 0 || status != 0) {
         abandon_address(dial, err ? uv_translate_sys_error(err) : status);
@@ -122,18 +121,14 @@ void kw_dial_set_keepalive(int fd, unsigned idle_s) {
     set_option(fd, IPPROTO_TCP, TCP_KEEPCNT, PROBES);
 }
 
-static void set_options(int fd, const struct kw_dial_options *options) {
-    set_option(fd, IPPROTO_TCP, TCP_NODELAY, 1);
-    if (options->keepalive_s) kw_dial_set_keepalive(fd, options->keepalive_s);
-}
-
 /* Starts a non-blocking connect. Returns 0 or a libuv error. */
 static int connect_to(struct kw_dial *dial, const struct sockaddr *address) {
     KW_ASSERT(dial->fd < 0 && !dial->resolving);
     socklen_t len = address->sa_family == AF_INET6 ? sizeof(struct sockaddr_in6) : sizeof(struct sockaddr_in);
     int fd = socket(address->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) return uv_translate_sys_error(errno);
-    set_options(fd, &dial->options);
+    set_option(fd, IPPROTO_TCP, TCP_NODELAY, 1);
+    if (dial->options.keepalive_s) kw_dial_set_keepalive(fd, dial->options.keepalive_s);
     int err = connect(fd, address, len) == 0 || errno == EINPROGRESS ? 0 : uv_translate_sys_error(errno);
     if (err == 0) err = uv_poll_init(dial->loop, &dial->poll, fd);
     if (err != 0) {
@@ -152,8 +147,7 @@ static int connect_to(struct kw_dial *dial, const struct sockaddr *address) {
 static bool begin_next(struct kw_dial *dial) {
     while (dial->tried < dial->count) {
         dial->current = (dial->first + dial->tried++) % dial->count;
-        dial->options.history->next_index =
-            dial->current + 1; /* if canceled, the next dial resumes after this address */
+        dial->options.history->next_index = dial->current + 1; /* where the next dial resumes if this is canceled */
         dial->err = connect_to(dial, (const struct sockaddr *)&dial->addrs[dial->current]);
         if (dial->err == 0) return true;
     }
@@ -214,15 +208,10 @@ static int start_resolve(struct kw_dial *dial, const char *host) {
 
 struct kw_dial *kw_dial_start(uv_loop_t *loop, const struct kw_dial_options *options, kw_dial_fn *fn, void *ctx) {
     KW_ASSERT(fn && options->port <= UINT16_MAX);
-    struct kw_dial *dial = kw_calloc(1, sizeof(*dial));
-    dial->loop = loop;
-    dial->fn = fn;
-    dial->ctx = ctx;
-    dial->options = *options;
+    struct kw_dial *dial = kw_malloc(sizeof(*dial));
+    *dial = (struct kw_dial){.loop = loop, .fn = fn, .ctx = ctx, .options = *options, .fd = -1, .refs = 1};
     dial->options.host = NULL;
     if (!options->history) dial->options.history = &dial->default_history;
-    dial->fd = -1;
-    dial->refs = 1;
     uv_timer_init(loop, &dial->timer);
     if (use_known_address(dial, options->host)) {
         dial->count = dial->options.history->address_count = 1;

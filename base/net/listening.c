@@ -66,10 +66,6 @@ static size_t find_inherited(const struct sockaddr *address, socklen_t len) {
     return at;
 }
 
-bool kw_listening_is_inherited(const struct sockaddr *address, socklen_t len) {
-    return find_inherited(address, len) < inherited.count;
-}
-
 static int close_with_errno(int fd) {
     int err = -errno;
     close(fd);
@@ -181,7 +177,7 @@ int kw_unix_socket_open(const char *path, unsigned mode, int backlog, char *why,
     if (kw_unix_socket_check(path, why, why_size)) return KW_EINVALID;
     memcpy(address.sun_path, path, strlen(path));
     const struct sockaddr *any = (const struct sockaddr *)&address;
-    if (!kw_listening_is_inherited(any, sizeof(address)) && is_stale(&address)) unlink(path);
+    if (find_inherited(any, sizeof(address)) == inherited.count && is_stale(&address)) unlink(path);
     /* With chmod() alone, a client that the mode excludes could connect first. */
     mode_t previous = mode ? umask(~mode & 0777) : 0;
     int fd = kw_listening_open(any, sizeof(address), backlog);

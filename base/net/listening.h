@@ -17,9 +17,6 @@
  */
 int kw_listening_open(const struct sockaddr *address, socklen_t len, int backlog);
 
-/* Returns true if kw_listening_open() would use an inherited socket for this address. */
-bool kw_listening_is_inherited(const struct sockaddr *address, socklen_t len);
-
 /* Takes ownership of a predecessor's listening socket. */
 void kw_listening_inherit(int fd);
 /* Closes the inherited sockets that the configuration no longer uses. */

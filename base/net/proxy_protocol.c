@@ -95,16 +95,12 @@ static enum kw_proxy_header_status parse_v2(struct kw_proxy_header *header, cons
     return KW_PROXY_HEADER_OK;
 }
 
-/* Returns true if the input starts with the signature, or could once more of it arrives. */
-static bool may_start_with(const char *bytes, size_t len, const char *signature, size_t signature_len) {
-    return memcmp(bytes, signature, len < signature_len ? len : signature_len) == 0;
-}
-
 enum kw_proxy_header_status kw_proxy_header_parse(struct kw_proxy_header *header, const char *bytes, size_t len) {
     memset(header, 0, sizeof(*header));
     if (len == 0) return KW_PROXY_HEADER_INCOMPLETE;
-    if (may_start_with(bytes, len, v1_signature, sizeof(v1_signature) - 1)) return parse_v1(header, bytes, len);
-    if (may_start_with(bytes, len, v2_signature, sizeof(v2_signature) - 1))
+    const struct kw_arg input = {bytes, len}; /* it may have only a part of the signature so far */
+    if (kw_arg_overlaps(input, kw_arg_of(v1_signature))) return parse_v1(header, bytes, len);
+    if (kw_arg_overlaps(input, (struct kw_arg){v2_signature, sizeof(v2_signature) - 1}))
         return parse_v2(header, (const unsigned char *)bytes, len);
     return KW_PROXY_HEADER_ABSENT;
 }

@@ -31,17 +31,15 @@ static uv_stream_t *uv_of(struct kw_stream *stream) {
 
 /* ---- reading ---- */
 
-static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
+static void on_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv_buf_t *buf) {
     struct kw_stream *stream = KW_CONTAINER_OF(handle, struct kw_stream, tcp);
     size_t size = 0;
-    (void)suggested;
     char *buffer = stream->ops->alloc(stream, &size);
     *buf = uv_buf_init(buffer, buffer ? (unsigned)size : 0);
 }
 
-static void on_read(uv_stream_t *tcp, ssize_t count, const uv_buf_t *buf) {
+static void on_read(uv_stream_t *tcp, ssize_t count, const uv_buf_t *buf KW_UNUSED) {
     struct kw_stream *stream = KW_CONTAINER_OF(tcp, struct kw_stream, tcp);
-    (void)buf;
     if (KW_LIKELY(count > 0)) {
         stream->ops->on_read(stream, (size_t)count);
     } else if (count < 0 && count != UV_ENOBUFS) {
