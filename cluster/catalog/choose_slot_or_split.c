@@ -4,6 +4,8 @@
  */
 #include "cluster/catalog/planner.h"
 
+#include <ctype.h>
+
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/server_dialect.h"
@@ -39,9 +41,11 @@ void kw_planner_free(struct kw_planner *planner) {
     kw_free(planner);
 }
 
-static void plan_error(struct kw_planner *planner, struct kw_plan *plan) {
+/* Turns the plan into an error, and returns the buffer for the reply. */
+static struct kw_str *error_of(struct kw_planner *planner, struct kw_plan *plan) {
     plan->kind = KW_PLAN_ERROR;
     plan->error = &planner->error;
+    return &planner->error;
 }
 
 static int clamp_name_len(size_t len) {
@@ -99,25 +103,15 @@ static int group_by_slot(struct kw_planner *planner, const struct kw_arg *argv, 
 /* Splits a cross-slot request if the command allows it, and marks it as cross-slot otherwise. */
 static void plan_cross_slot(struct kw_planner *planner, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, struct kw_plan *plan) {
-    switch (plan->serve) {
-    case KW_SERVE_SPLIT_SET:
-        /* The last key has no value. Redis checks this before it checks slots. */
-        if (argc % 2 == 0) {
-            kw_planner_arity_error(&planner->error, cmd);
-            break;
-        }
-        __attribute__((fallthrough));
-    case KW_SERVE_SPLIT_GET:
-    case KW_SERVE_SPLIT_SUM:
-        if (group_by_slot(planner, argv, plan) == 0) return;
-        kw_str_resp_error(&planner->error, "ERR out of memory");
-        break;
-    default:
-        kw_str_resp_error(&planner->error, "CROSSSLOT Keys in request don't hash to the same slot");
+    if (plan->serve != KW_SERVE_SPLIT_GET && plan->serve != KW_SERVE_SPLIT_SET && plan->serve != KW_SERVE_SPLIT_SUM) {
+        kw_str_resp_error(error_of(planner, plan), "CROSSSLOT Keys in request don't hash to the same slot");
         plan->cross_slot = true;
-        break;
+    } else if (plan->serve == KW_SERVE_SPLIT_SET && argc % 2 == 0) {
+        /* The last key has no value. Redis checks this before it checks slots. */
+        kw_planner_arity_error(error_of(planner, plan), cmd);
+    } else if (group_by_slot(planner, argv, plan) != 0) {
+        kw_str_resp_error(error_of(planner, plan), "ERR out of memory");
     }
-    plan_error(planner, plan);
 }
 
 static bool needs_private_link(enum kw_serve serve) {
@@ -162,29 +156,21 @@ static int slot_argument(const struct kw_arg *arg) {
 static void plan_no_key_found(struct kw_planner *planner, const struct kw_command *cmd, size_t argc,
                               struct kw_plan *plan) {
     if (argc < 2) {
-        kw_planner_arity_error(&planner->error, cmd);
+        kw_planner_arity_error(error_of(planner, plan), cmd);
     } else {
-        kw_str_resp_error(&planner->error,
+        kw_str_resp_error(error_of(planner, plan),
                           "ERR syntax error: '%s' has no key, or the number of keys does not match its arguments",
                           cmd->name);
     }
-    plan_error(planner, plan);
 }
 
 static void plan_keyless(struct kw_planner *planner, const struct kw_command *cmd, struct kw_plan *plan) {
     if (plan->serve == KW_SERVE_ANY || kw_command_is_help(cmd) ||
         (cmd->flags & (KW_CMD_MOVABLEKEYS | KW_CMD_READONLY | KW_CMD_WRITE))) {
         plan->kind = KW_PLAN_FORWARD;
-        plan->slot = -1;
         return;
     }
-    kw_str_resp_error(&planner->error, "ERR '%s' is not supported through Keyway", cmd->name);
-    plan_error(planner, plan);
-}
-
-static void plan_rejected(struct kw_planner *planner, const struct kw_command *cmd, struct kw_plan *plan) {
-    kw_str_resp_error(&planner->error, "ERR '%s' is not supported through Keyway: %s", cmd->name, cmd->serving->why);
-    plan_error(planner, plan);
+    kw_str_resp_error(error_of(planner, plan), "ERR '%s' is not supported through Keyway", cmd->name);
 }
 
 static bool is_other_database(const struct kw_arg *arg) {
@@ -214,7 +200,10 @@ void kw_planner_plan(struct kw_planner *planner, const struct kw_command *cmd, c
     switch (plan->serve) {
     case KW_SERVE_LOCAL: plan->kind = KW_PLAN_LOCAL; return;
     case KW_SERVE_SHARDS: plan->kind = KW_PLAN_SHARDS; return;
-    case KW_SERVE_REJECTED: plan_rejected(planner, cmd, plan); return;
+    case KW_SERVE_REJECTED:
+        kw_str_resp_error(error_of(planner, plan), "ERR '%s' is not supported through Keyway: %s", cmd->name,
+                          cmd->serving->why);
+        return;
     case KW_SERVE_SLOT:
         plan->kind = KW_PLAN_FORWARD;
         plan->slot = slot_argument(&argv[2]);
@@ -235,16 +224,14 @@ void kw_planner_plan(struct kw_planner *planner, const struct kw_command *cmd, c
     plan->key_count = planner->keys.count;
     plan->keys = planner->keys.pos;
     if (count == KW_ENOMEM) {
-        kw_str_resp_error(&planner->error, "ERR out of memory");
-        plan_error(planner, plan);
+        kw_str_resp_error(error_of(planner, plan), "ERR out of memory");
     } else if (KW_UNLIKELY(count < 0 && cmd->origin == KW_COMMAND_LEARNED && !(cmd->traits & KW_TRAIT_NEWER))) {
         plan_no_key_found(planner, cmd, argc, plan);
     } else if (count <= 0) {
         /* No keys were found. If the request is invalid, the node reports the error. */
         plan_keyless(planner, cmd, plan);
     } else if (KW_UNLIKELY(cmd->first_key == 1 && cmd->last_key == 2 && leaves_database(cmd, argv, argc))) {
-        kw_str_resp_error(&planner->error, "ERR Copying to another database is not allowed in cluster mode");
-        plan_error(planner, plan);
+        kw_str_resp_error(error_of(planner, plan), "ERR Copying to another database is not allowed in cluster mode");
     } else {
         plan_by_keys(planner, cmd, argv, argc, plan);
         if (plan->kind == KW_PLAN_EXCLUSIVE && cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK &&
@@ -290,10 +277,7 @@ void kw_planner_unknown_error(struct kw_str *out, const struct kw_arg *argv, siz
 
 void kw_planner_unknown_sub_error(struct kw_str *out, const struct kw_command *container, const struct kw_arg *argv) {
     struct kw_str upper = {0};
-    for (const char *c = container->name; *c; c++) {
-        char up = (char)(*c >= 'a' && *c <= 'z' ? *c - 32 : *c);
-        kw_str_append(&upper, &up, 1);
-    }
+    for (const char *c = container->name; *c; c++) kw_str_printf(&upper, "%c", toupper((unsigned char)*c));
     kw_str_resp_error(out, "ERR unknown subcommand '%.*s'. Try %s HELP.", clamp_name_len(argv[1].len),
                       argv[1].data ? argv[1].data : "", upper.data);
     kw_str_deinit(&upper);

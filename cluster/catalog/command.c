@@ -8,7 +8,6 @@
 #include <stdatomic.h>
 #include <strings.h>
 
-#include "base/error.h"
 #include "base/server_dialect.h"
 #include "cluster/catalog/command_internal.h"
 
@@ -73,12 +72,6 @@ static const struct index_slot command_index[INDEX_SIZE] = {
 #define SLOT(place_, head_, tail_, scope_, len_, id_)                                                                  \
     [place_] = {.head = head_, .tail = tail_, .scope = scope_, .id = id_, .len = len_},
 #include "cluster/catalog/command_table.inc"
-};
-
-static const char *const category_names[KW_ACL_BITS] = {
-#define X(name, text) [KW_ACL_BIT_##name] = text,
-    KW_ACL_CATEGORY_MAP(X)
-#undef X
 };
 
 /* Compares a name longer than 16 bytes in full, because the index lacks its middle bytes. */
@@ -217,16 +210,4 @@ bool kw_command_is_listed(const struct kw_command *cmd) {
 uint64_t kw_command_categories(const struct kw_command *cmd) {
     uint64_t categories = reported(cmd);
     return categories ? categories : cmd->acl_categories;
-}
-
-const char *kw_command_acl_category(unsigned bit) {
-    return bit < KW_ACL_BITS ? category_names[bit] : kw_command_learned_category(bit - KW_ACL_BITS);
-}
-
-int kw_command_acl_category_find(const char *name, size_t len) {
-    const char *known;
-    for (int bit = 0; (known = kw_command_acl_category((unsigned)bit)); bit++) {
-        if (strlen(known) == len && strncasecmp(known, name, len) == 0) return bit;
-    }
-    return KW_EUNKNOWN;
 }

@@ -294,32 +294,18 @@ bool kw_command_has_keys(const struct kw_command *cmd);
 
 enum { KW_COMMAND_LEARNED_MAX = 4096 };
 
-struct kw_command_definition {
-    const char *name; /* copied and lowercased; "container|sub" must be learned after its container */
-    size_t name_len;
-    int arity; /* not 0 */
-    uint64_t flags;
-    uint64_t acl_categories;
-    int first_key, last_key, key_step;
-    /* Deep-copied. If NULL, first_key, last_key and key_step describe all keys. */
-    const struct kw_key_spec *key_specs;
-    unsigned key_spec_count;
-    const char *const *tips; /* copied */
-    unsigned tip_count;
-    bool container;
-};
-
 /*
- * Adds a command. Returns 1 if it was added, or 0 if it was already known (the first definition wins). Returns
- * KW_EINVALID for an invalid name, arity or position, or for a subcommand without a container; KW_ELIMIT beyond
- * KW_COMMAND_LEARNED_MAX; or KW_ENOMEM. Thread-safe.
+ * Adds a deep copy of `def`, in which only the fields that COMMAND reports may be set. The name is lowercased.
+ * Returns 1 if it was added, or 0 if it was already known (the first definition wins). Returns KW_EINVALID for an
+ * invalid name, arity or position, or for a subcommand before its container, and KW_ELIMIT beyond the maximum.
+ * Thread-safe.
  */
-int kw_command_learn(const struct kw_command_definition *def);
+int kw_command_learn(const struct kw_command *def);
 
 /*
  * Adds the unknown commands from a node's reply to COMMAND or COMMAND INFO. Entries may have 7 or 10 elements; nil or
- * malformed entries are skipped. Returns the number added, KW_EPROTOCOL if the reply is not an array, KW_ELIMIT or
- * KW_ENOMEM. Commands added before an error remain. The caller still owns the reply. Thread-safe.
+ * malformed entries are skipped. Returns the number added, KW_EPROTOCOL if the reply is not an array, or
+ * KW_ELIMIT. Commands added before an error remain. The caller still owns the reply. Thread-safe.
  */
 int kw_command_learn_reply(const struct redisReply *reply);
 

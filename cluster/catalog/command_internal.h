@@ -67,8 +67,6 @@ static inline const char *kw_command_local_name(const struct kw_command *cmd, si
 unsigned kw_command_learned_count(void);
 const struct kw_command *kw_command_learned_at(unsigned n);
 const struct kw_command *kw_command_learned_find(const char *name, size_t len, unsigned scope);
-/* Returns the name of the n-th learned ACL category (never freed), or NULL past the end. Thread-safe. */
-const char *kw_command_learned_category(unsigned n);
 
 /* Records that a node has this built-in command, with these ACL categories. The caller holds the learning lock. */
 void kw_command_mark_reported(const struct kw_command *cmd, uint64_t categories);

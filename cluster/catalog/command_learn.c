@@ -1,10 +1,11 @@
 /*
  * Learns the commands of modules and newer servers, which the nodes report at startup. Each unknown command in a
- * COMMAND reply is copied into a single allocation and published.
+ * COMMAND reply is copied and published.
  *
  * Readers are lock-free: entries are immutable, and each index bucket is written once with a release store. Writers
  * share a mutex. Entries are never freed, so their number (KW_COMMAND_LEARNED_MAX) and string lengths are limited.
  */
+#include <ctype.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <string.h>
@@ -31,7 +32,12 @@ static pthread_mutex_t learn_lock = PTHREAD_MUTEX_INITIALIZER;
 static _Atomic(const struct kw_command *) learned[KW_COMMAND_LEARNED_MAX];
 static atomic_uint learned_count;
 static _Atomic uint16_t learned_index[INDEX_SIZE]; /* index in learned[] + 1; 0: empty */
-static _Atomic(const char *) learned_categories[KW_ACL_CATEGORIES_MAX - KW_ACL_BITS]; /* filled in order */
+
+#define X(name, text) text,
+static const char *const command_flag_names[] = {KW_COMMAND_FLAG_MAP(X)};
+static const char *const key_flag_names[] = {KW_KEY_FLAG_MAP(X)};
+static _Atomic(const char *) categories[KW_ACL_CATEGORIES_MAX] = {KW_ACL_CATEGORY_MAP(X)}; /* learned ones follow */
+#undef X
 
 /* ---- Serving. */
 
@@ -58,10 +64,6 @@ static bool has_complete_key_specs(const struct kw_command *cmd) {
         if (module && spec->flags & KW_KEY_VARIABLE_FLAGS) return false;
     }
     return true;
-}
-
-static bool has_policy(const struct kw_command *cmd) {
-    return cmd->request_policy == KW_REQ_ALL_SHARDS || cmd->request_policy == KW_REQ_ALL_NODES;
 }
 
 /* Returns true and sets `merge` if the proxy implements the command's response policy. */
@@ -113,7 +115,7 @@ static struct kw_serving without_keys(const struct kw_command *cmd) {
     /* No flag declares connection state. But a command that acts on neither data nor the server has no other target. */
     if (!(cmd->flags & (KW_CMD_READONLY | KW_CMD_WRITE | KW_CMD_ADMIN)) && !is_help && !cmd->container)
         return stateful();
-    if (has_policy(cmd)) {
+    if (cmd->request_policy == KW_REQ_ALL_SHARDS || cmd->request_policy == KW_REQ_ALL_NODES) {
         enum kw_merge merge;
         if (select_merge(cmd, &merge)) return (struct kw_serving){.how = KW_SERVE_SHARDS, .merge = merge};
         return rejected("it must run on every shard, but the server does not declare how to merge the replies");
@@ -125,23 +127,15 @@ static struct kw_serving without_keys(const struct kw_command *cmd) {
     return rejected("it has no key, and the server does not declare which shards must run it");
 }
 
-/*
- * Returns why a learned subcommand of a container with a row is rejected, or NULL. Either the container is rejected, or
- * the proxy handles it locally and does not implement this subcommand.
- */
-static const char *container_rejection(const struct kw_command *cmd) {
-    if (!cmd->parent || !cmd->parent->serving->name) return NULL;
-    const struct kw_serving *container = cmd->parent->serving;
-    if (container->how != KW_SERVE_LOCAL) return container->why;
-    return "the proxy handles this command itself and does not implement this subcommand";
-}
-
 /* Decides how to serve a learned command, whose other fields must be set. */
 static struct kw_serving declared_serving(const struct kw_command *cmd) {
     const struct kw_serving *row = kw_serving_find(cmd->name);
     if (row) return *row;
-    const char *why = container_rejection(cmd);
-    if (why) return rejected(why);
+    /* The row of a container also decides about the subcommands that are learned later. */
+    const struct kw_serving *container = cmd->parent && cmd->parent->serving->name ? cmd->parent->serving : NULL;
+    if (container && container->why) return rejected(container->why);
+    if (container && container->how == KW_SERVE_LOCAL)
+        return rejected("the proxy handles this command itself and does not implement this subcommand");
     const uint32_t connection_categories = KW_ACL_CONNECTION | KW_ACL_TRANSACTION | KW_ACL_PUBSUB;
     const uint64_t connection_flags = KW_CMD_NO_AUTH | KW_CMD_NO_MULTI | KW_CMD_ASKING | KW_CMD_PUBSUB;
     if (cmd->acl_categories & connection_categories || cmd->flags & connection_flags) {
@@ -153,9 +147,16 @@ static struct kw_serving declared_serving(const struct kw_command *cmd) {
 
 /* ---- Lookup. */
 
-const char *kw_command_learned_category(unsigned n) {
-    if (n >= KW_ARRAY_LEN(learned_categories)) return NULL;
-    return atomic_load_explicit(&learned_categories[n], memory_order_acquire);
+const char *kw_command_acl_category(unsigned bit) {
+    return bit < KW_ACL_CATEGORIES_MAX ? atomic_load_explicit(&categories[bit], memory_order_acquire) : NULL;
+}
+
+int kw_command_acl_category_find(const char *name, size_t len) {
+    const char *known;
+    for (int bit = 0; (known = kw_command_acl_category((unsigned)bit)); bit++) {
+        if (strlen(known) == len && strncasecmp(known, name, len) == 0) return bit;
+    }
+    return KW_EUNKNOWN;
 }
 
 unsigned kw_command_learned_count(void) {
@@ -223,7 +224,7 @@ static bool spec_ok(const struct kw_key_spec *spec) {
     return true;
 }
 
-static bool definition_ok(const struct kw_command_definition *def) {
+static bool definition_ok(const struct kw_command *def) {
     if (!name_ok(def->name, def->name_len) || def->arity == 0 || !position_ok(def->arity)) return false;
     if (!position_ok(def->first_key) || !position_ok(def->last_key) || !position_ok(def->key_step)) return false;
     if (def->first_key < 0 || (def->first_key > 0 && def->key_step < 1)) return false;
@@ -238,7 +239,7 @@ static bool definition_ok(const struct kw_command_definition *def) {
 }
 
 /* Returns true if first_key, last_key and key_step describe all keys, and the arity guarantees at least one. */
-static bool is_simple(const struct kw_command_definition *def) {
+static bool is_simple(const struct kw_command *def) {
     if ((def->arity < 0 ? -def->arity : def->arity) <= def->first_key) return false;
     if (def->first_key == 0 || (def->flags & KW_CMD_MOVABLEKEYS) || def->key_spec_count > 1) return false;
     if (def->key_spec_count == 0) return true;
@@ -256,8 +257,7 @@ static const char *const response_names[] = {"default",         "one_succeeded",
                                              "agg_logical_and", "agg_logical_or", "agg_min",
                                              "agg_max",         "agg_sum",        "special"};
 
-static unsigned policy(const struct kw_command_definition *def, const char *prefix, const char *const *names,
-                       unsigned count) {
+static unsigned policy(const struct kw_command *def, const char *prefix, const char *const *names, unsigned count) {
     size_t prefix_len = strlen(prefix);
     for (unsigned i = 0; i < def->tip_count; i++) {
         if (strncmp(def->tips[i], prefix, prefix_len) != 0) continue;
@@ -268,70 +268,40 @@ static unsigned policy(const struct kw_command_definition *def, const char *pref
     return 0;
 }
 
-/* ---- A single allocation holds the command, its serving row, key specs, tips and strings. */
+/* ---- Adding a command. */
 
-static char *copy_text(char **next, const char *text) {
-    if (!text) return NULL;
-    size_t size = strlen(text) + 1;
-    char *copy = memcpy(*next, text, size);
-    *next += size;
-    return copy;
+/* Replaces the borrowed name, key specs and tips with copies. */
+static void copy_strings(struct kw_command *cmd) {
+    char *name = kw_strndup(cmd->name, cmd->name_len);
+    struct kw_key_spec *specs = kw_calloc(cmd->key_spec_count, sizeof(*specs));
+    const char **tips = (const char **)kw_calloc(cmd->tip_count, sizeof(*tips));
+    for (char *at = name; *at; at++) *at = (char)tolower((unsigned char)*at);
+    for (unsigned i = 0; i < cmd->key_spec_count; i++) {
+        specs[i] = cmd->key_specs[i];
+        if (specs[i].keyword) specs[i].keyword = kw_strdup(specs[i].keyword);
+        if (specs[i].notes) specs[i].notes = kw_strdup(specs[i].notes);
+    }
+    for (unsigned i = 0; i < cmd->tip_count; i++) tips[i] = kw_strdup(cmd->tips[i]);
+    cmd->name = name;
+    cmd->key_specs = specs;
+    cmd->tips = tips;
 }
 
-static size_t text_size(const char *text) {
-    return text ? strlen(text) + 1 : 0;
-}
-
-static struct kw_command *new_entry(const struct kw_command_definition *def, const struct kw_command *parent) {
-    size_t size = sizeof(struct kw_command) + sizeof(struct kw_serving) +
-                  def->key_spec_count * sizeof(struct kw_key_spec) + def->tip_count * sizeof(char *) + def->name_len +
-                  1;
-    for (unsigned i = 0; i < def->key_spec_count; i++) {
-        size += text_size(def->key_specs[i].keyword) + text_size(def->key_specs[i].notes);
-    }
-    for (unsigned i = 0; i < def->tip_count; i++) size += text_size(def->tips[i]);
-    struct kw_command *cmd = kw_calloc_try(1, size);
-    if (!cmd) return NULL;
-    struct kw_serving *serving = (struct kw_serving *)(cmd + 1);
-    struct kw_key_spec *specs = (struct kw_key_spec *)(serving + 1);
-    const char **tips = (const char **)(specs + def->key_spec_count);
-    char *next = (char *)(tips + def->tip_count);
-    char *name = next;
-    for (size_t i = 0; i < def->name_len; i++) {
-        char c = def->name[i];
-        *next++ = (char)(c >= 'A' && c <= 'Z' ? c - 'A' + 'a' : c);
-    }
-    next++;
-    for (unsigned i = 0; i < def->key_spec_count; i++) {
-        specs[i] = def->key_specs[i];
-        specs[i].keyword = copy_text(&next, def->key_specs[i].keyword);
-        specs[i].notes = copy_text(&next, def->key_specs[i].notes);
-    }
-    for (unsigned i = 0; i < def->tip_count; i++) tips[i] = copy_text(&next, def->tips[i]);
-    *cmd = (struct kw_command){
-        .name = name,
-        .name_len = (unsigned)def->name_len,
-        .id = kw_command_table_count() + kw_command_learned_count(),
-        .arity = def->arity,
-        .arity_newer = def->arity,
-        .flags = def->flags,
-        .acl_categories = def->acl_categories,
-        .first_key = def->first_key,
-        .last_key = def->first_key ? def->last_key : 0,
-        .key_step = def->first_key ? def->key_step : 0,
-        .keys_simple = is_simple(def),
-        .extractor = KW_EXTRACT_NONE,
-        .origin = KW_COMMAND_LEARNED,
-        .key_specs = specs,
-        .key_spec_count = def->key_spec_count,
-        .tips = tips,
-        .tip_count = def->tip_count,
-        .request_policy = policy(def, "request_policy:", request_names, KW_ARRAY_LEN(request_names)),
-        .response_policy = policy(def, "response_policy:", response_names, KW_ARRAY_LEN(response_names)),
-        .container = def->container && !parent,
-        .parent = parent,
-        .serving = serving,
-    };
+static struct kw_command *new_entry(const struct kw_command *def, const struct kw_command *parent) {
+    struct kw_command *cmd = kw_malloc(sizeof(*cmd));
+    struct kw_serving *serving = kw_malloc(sizeof(*serving));
+    *cmd = *def;
+    copy_strings(cmd);
+    cmd->id = kw_command_count();
+    cmd->arity_newer = def->arity;
+    if (!def->first_key) cmd->last_key = cmd->key_step = 0;
+    cmd->keys_simple = is_simple(def);
+    cmd->origin = KW_COMMAND_LEARNED;
+    cmd->request_policy = policy(def, "request_policy:", request_names, KW_ARRAY_LEN(request_names));
+    cmd->response_policy = policy(def, "response_policy:", response_names, KW_ARRAY_LEN(response_names));
+    cmd->container = def->container && !parent;
+    cmd->parent = parent;
+    cmd->serving = serving;
     *serving = declared_serving(cmd);
     cmd->traits = serving->traits | (parent ? parent->traits : 0);
     if (may_suspend(cmd)) cmd->traits |= KW_TRAIT_SUSPENDS;
@@ -339,7 +309,7 @@ static struct kw_command *new_entry(const struct kw_command_definition *def, con
 }
 
 /* The caller holds the lock. */
-static int add(const struct kw_command_definition *def) {
+static int add(const struct kw_command *def) {
     const struct kw_command *parent = NULL;
     const char *bar = memchr(def->name, '|', def->name_len);
     if (bar) {
@@ -353,9 +323,7 @@ static int add(const struct kw_command_definition *def) {
         return 0;
     }
     if (kw_command_learned_count() == KW_COMMAND_LEARNED_MAX) return KW_ELIMIT;
-    struct kw_command *cmd = new_entry(def, parent);
-    if (!cmd) return KW_ENOMEM;
-    publish(cmd);
+    publish(new_entry(def, parent));
     return 1;
 }
 
@@ -363,7 +331,7 @@ bool kw_command_is_hidden(const char *name, size_t len) {
     return len >= 3 && strncasecmp(name, "kw.", 3) == 0;
 }
 
-int kw_command_learn(const struct kw_command_definition *def) {
+int kw_command_learn(const struct kw_command *def) {
     if (!definition_ok(def)) return KW_EINVALID;
     if (kw_command_is_hidden(def->name, def->name_len)) return 0;
     pthread_mutex_lock(&learn_lock);
@@ -375,10 +343,8 @@ int kw_command_learn(const struct kw_command_definition *def) {
 /* ---- Parsing a node's reply. */
 
 static int int_of(const redisReply *reply) {
-    if (!reply || reply->type != REDIS_REPLY_INTEGER) return 0;
-    /* definition_ok() rejects this value. */
-    if (reply->integer > POSITION_MAX || reply->integer < -POSITION_MAX) return POSITION_MAX + 1;
-    return (int)reply->integer;
+    long long number = kw_redis_int(reply, 0);
+    return number > POSITION_MAX || number < -POSITION_MAX ? POSITION_MAX + 1 : (int)number; /* see position_ok() */
 }
 
 /* Converts a list of names to a bit mask, ignoring unknown names. */
@@ -396,10 +362,10 @@ static uint64_t parse_flags(const redisReply *list, const char *const *names, un
 static int learn_category(const char *name, size_t len) {
     pthread_mutex_lock(&learn_lock);
     int bit = kw_command_acl_category_find(name, len);
-    for (unsigned n = 0; bit < 0 && n < KW_ARRAY_LEN(learned_categories); n++) {
-        if (kw_command_learned_category(n)) continue;
-        atomic_store_explicit(&learned_categories[n], kw_strndup(name, len), memory_order_release);
-        bit = KW_ACL_BITS + (int)n;
+    for (unsigned n = KW_ACL_BITS; bit < 0 && n < KW_ACL_CATEGORIES_MAX; n++) {
+        if (kw_command_acl_category(n)) continue;
+        atomic_store_explicit(&categories[n], kw_strndup(name, len), memory_order_release);
+        bit = (int)n;
     }
     pthread_mutex_unlock(&learn_lock);
     return bit;
@@ -416,11 +382,6 @@ static uint64_t parse_categories(const redisReply *list) {
     }
     return bits;
 }
-
-#define X(name, text) text,
-static const char *const command_flag_names[] = {KW_COMMAND_FLAG_MAP(X)};
-static const char *const key_flag_names[] = {KW_KEY_FLAG_MAP(X)};
-#undef X
 
 /* Parses a key spec. An unrecognized part stays "unknown" and yields no keys. */
 static struct kw_key_spec parse_key_spec(const redisReply *map) {
@@ -457,9 +418,9 @@ static int learn_entry(const redisReply *entry) {
     const redisReply *tip_list = kw_redis_at(entry, 7), *spec_list = kw_redis_at(entry, 8);
     struct kw_key_spec specs[LIST_MAX];
     const char *tips[LIST_MAX];
-    struct kw_command_definition def = {
+    struct kw_command def = {
         .name = entry->element[0]->str,
-        .name_len = entry->element[0]->len,
+        .name_len = (unsigned)entry->element[0]->len,
         .arity = int_of(entry->element[1]),
         .flags = parse_flags(entry->element[2], command_flag_names, KW_ARRAY_LEN(command_flag_names)),
         .first_key = int_of(entry->element[3]),
@@ -478,26 +439,20 @@ static int learn_entry(const redisReply *entry) {
     return kw_command_learn(&def);
 }
 
-/* Adds an entry and its subcommands (depth 1), counting new ones in `added`. Returns 0 or a fatal error. */
-static int walk_entry(const redisReply *entry, int depth, int *added) {
-    if (kw_redis_len(entry) < 6 || !kw_redis_text(entry->element[0])) return 0;
-    int result = learn_entry(entry);
-    if (result == KW_ENOMEM || result == KW_ELIMIT) return result;
-    if (result > 0) ++*added;
-    const redisReply *subs = depth == 0 ? kw_redis_at(entry, 9) : NULL;
-    for (size_t i = 0; i < kw_redis_len(subs) && i < SUBCOMMANDS_MAX; i++) {
-        int err = walk_entry(kw_redis_at(subs, i), depth + 1, added);
-        if (err) return err;
+/* Adds a list of commands with their subcommands, or a list of subcommands. Returns how many are new, or KW_ELIMIT. */
+static int learn_list(const redisReply *list, bool are_subcommands) {
+    int added = 0;
+    for (size_t i = 0; i < kw_redis_len(list) && (!are_subcommands || i < SUBCOMMANDS_MAX); i++) {
+        const redisReply *entry = list->element[i];
+        if (kw_redis_len(entry) < 6 || !kw_redis_text(entry->element[0])) continue;
+        int result = learn_entry(entry);
+        int subcommands = are_subcommands ? 0 : learn_list(kw_redis_at(entry, 9), true);
+        if (result == KW_ELIMIT || subcommands == KW_ELIMIT) return KW_ELIMIT;
+        added += (result > 0) + subcommands;
     }
-    return 0;
+    return added;
 }
 
 int kw_command_learn_reply(const struct redisReply *reply) {
-    if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) return KW_EPROTOCOL;
-    int added = 0;
-    for (size_t i = 0; i < reply->elements; i++) {
-        int err = walk_entry(reply->element[i], 0, &added);
-        if (err) return err;
-    }
-    return added;
+    return kw_redis_is(reply, REDIS_REPLY_ARRAY) ? learn_list(reply, false) : KW_EPROTOCOL;
 }

@@ -21,14 +21,14 @@ static enum kw_denial check_command(const struct kw_users *users, const char *na
 }
 
 static void learn(const char *name, uint64_t flags, uint32_t categories) {
-    struct kw_command_definition spec = {.name = name,
-                                         .name_len = strlen(name),
-                                         .arity = -2,
-                                         .flags = flags,
-                                         .acl_categories = categories,
-                                         .first_key = 1,
-                                         .last_key = 1,
-                                         .key_step = 1};
+    struct kw_command spec = {.name = name,
+                              .name_len = (unsigned)strlen(name),
+                              .arity = -2,
+                              .flags = flags,
+                              .acl_categories = categories,
+                              .first_key = 1,
+                              .last_key = 1,
+                              .key_step = 1};
     assert_int_equal(kw_command_learn(&spec), 1);
 }
 

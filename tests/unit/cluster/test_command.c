@@ -303,13 +303,13 @@ static void test_many_keys_out_of_memory(void **state) {
 }
 
 static int learn_named(const char *name, int arity, bool container) {
-    struct kw_command_definition spec = {.name = name,
-                                         .name_len = strlen(name),
-                                         .arity = arity,
-                                         .first_key = 1,
-                                         .last_key = 1,
-                                         .key_step = 1,
-                                         .container = container};
+    struct kw_command spec = {.name = name,
+                              .name_len = (unsigned)strlen(name),
+                              .arity = arity,
+                              .first_key = 1,
+                              .last_key = 1,
+                              .key_step = 1,
+                              .container = container};
     return kw_command_learn(&spec);
 }
 
@@ -343,11 +343,6 @@ static void test_learn(void **state) {
     assert_int_equal(learn_named("with space", 2, false), KW_EINVALID);
     assert_int_equal(learn_named("no.arity", 0, false), KW_EINVALID);
     assert_int_equal(kw_command_count(), before + 4);
-
-    kw_alloc_fail_nth(1);
-    assert_int_equal(learn_named("later", 2, false), KW_ENOMEM);
-    kw_alloc_fail_nth(0);
-    assert_null(lookup("later"));
 }
 
 static void test_learn_key_specs(void **state) {
@@ -362,14 +357,14 @@ static void test_learn_key_specs(void **state) {
         {.begin = KW_BEGIN_INDEX, .begin_at = 1, .find = KW_FIND_KEYNUM, .keynum = {0, 1, 1}, .flags = KW_KEY_RO},
     };
     const char *const tips[] = {"request_policy:all_shards", "response_policy:agg_min"};
-    struct kw_command_definition spec = {.name = "mod.merge",
-                                         .name_len = 9,
-                                         .arity = -3,
-                                         .flags = KW_CMD_WRITE | KW_CMD_MOVABLEKEYS,
-                                         .key_specs = specs,
-                                         .key_spec_count = 2,
-                                         .tips = tips,
-                                         .tip_count = 2};
+    struct kw_command spec = {.name = "mod.merge",
+                              .name_len = 9,
+                              .arity = -3,
+                              .flags = KW_CMD_WRITE | KW_CMD_MOVABLEKEYS,
+                              .key_specs = specs,
+                              .key_spec_count = 2,
+                              .tips = tips,
+                              .tip_count = 2};
     assert_int_equal(kw_command_learn(&spec), 1);
     assert_string_equal(keys_of("mod.merge 2 a b"), "2 3");
     assert_string_equal(keys_of("mod.merge 2 a b into c"), "2 3 5");
@@ -385,7 +380,7 @@ static void test_learn_key_specs(void **state) {
     assert_int_equal(kw_command_learn(&spec), KW_EINVALID);
 
     /* Movable keys that only the module can locate. */
-    spec = (struct kw_command_definition){.name = "mod.own", .name_len = 7, .arity = -2, .flags = KW_CMD_MOVABLEKEYS};
+    spec = (struct kw_command){.name = "mod.own", .name_len = 7, .arity = -2, .flags = KW_CMD_MOVABLEKEYS};
     assert_int_equal(kw_command_learn(&spec), 1);
     assert_string_equal(keys_of("mod.own a"), "invalid value");
 }

@@ -111,9 +111,9 @@ static const struct row {
 };
 
 static void learn(const struct row *row) {
-    struct kw_command_definition spec = {
+    struct kw_command spec = {
         .name = row->name,
-        .name_len = strlen(row->name),
+        .name_len = (unsigned)strlen(row->name),
         .arity = -1,
         .flags = row->flags,
         .acl_categories = row->categories,

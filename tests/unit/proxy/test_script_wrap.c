@@ -13,12 +13,12 @@
 static const struct kw_command *learn(const char *name) {
     static const struct kw_key_spec pairs = {
         .begin = KW_BEGIN_INDEX, .begin_at = 1, .find = KW_FIND_KEYNUM, .keynum = {0, 1, 2}, .flags = KW_KEY_OW};
-    struct kw_command_definition spec = {.name = name,
-                                         .name_len = strlen(name),
-                                         .arity = -4,
-                                         .flags = KW_CMD_WRITE | KW_CMD_MOVABLEKEYS,
-                                         .key_specs = &pairs,
-                                         .key_spec_count = 1};
+    struct kw_command spec = {.name = name,
+                              .name_len = (unsigned)strlen(name),
+                              .arity = -4,
+                              .flags = KW_CMD_WRITE | KW_CMD_MOVABLEKEYS,
+                              .key_specs = &pairs,
+                              .key_spec_count = 1};
     assert_int_equal(kw_command_learn(&spec), 1);
     return kw_command_lookup(name, strlen(name));
 }
