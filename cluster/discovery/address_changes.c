@@ -28,9 +28,9 @@ struct lookup {
 };
 
 struct kw_disc_locator {
-    struct kw_discovery *d;  /* borrowed */
-    struct kw_seed *names;   /* owned */
-    struct lookup **lookups; /* owned array; for each name, the lookup in progress or NULL */
+    struct kw_discovery *d;               /* borrowed */
+    struct kw_seed *names;                /* owned */
+    struct lookup *lookups[KW_SEEDS_MAX]; /* for each name, the lookup in progress or NULL */
     int count;
     uint64_t due_ms;
 };
@@ -119,21 +119,14 @@ static void send_meet(const struct kw_disc_peer *peer, const struct kw_topo_view
     (void)kw_control_link_command(peer->link, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
 }
 
-/* Returns the peer at which each node of the topology responds, or NULL, by node index. The caller frees the array. */
-static const struct kw_disc_peer **find_homes(const struct kw_discovery *d) {
+static void introduce_nodes(const struct kw_discovery *d) {
     const struct kw_topology *topo = d->current;
-    const struct kw_disc_peer **homes =
-        (const struct kw_disc_peer **)kw_calloc(topo->node_count + 1, sizeof(struct kw_disc_peer *));
+    const struct kw_disc_peer *homes[KW_TOPO_NODES_MAX] = {0}; /* by node index: the peer at which the node responds */
     for (unsigned i = 0; i < d->peer_count; i++) {
         const struct kw_disc_peer *peer = d->peers[i];
         int index = kw_topology_find_id(topo, peer->id);
         if (index >= 0 && (!homes[index] || strcmp(peer->host, topo->nodes[index].host) == 0)) homes[index] = peer;
     }
-    return homes;
-}
-
-static void introduce_nodes(const struct kw_discovery *d) {
-    const struct kw_disc_peer **homes = find_homes(d);
     for (unsigned i = 0; i < d->current->node_count; i++) {
         for (unsigned j = 0; homes[i] && homes[i]->view && j < homes[i]->view->node_count; j++) {
             const struct kw_topo_view_node *line = &homes[i]->view->nodes[j];
@@ -142,19 +135,16 @@ static void introduce_nodes(const struct kw_discovery *d) {
                 send_meet(homes[i], line, homes[index]);
         }
     }
-    kw_free((void *)homes);
 }
 
 /* ---- lifecycle ---- */
 
 struct kw_disc_locator *kw_disc_locator_new(struct kw_discovery *d, const char *names) {
     char why[160];
-    struct kw_seed *seeds;
-    int count = kw_seeds_parse(&seeds, names, why, sizeof(why));
-    if (count < 0) return NULL;
-    struct kw_disc_locator *locator = kw_malloc(sizeof(*locator));
-    *locator = (struct kw_disc_locator){.d = d, .names = seeds, .count = count};
-    locator->lookups = (struct lookup **)kw_calloc((size_t)count, sizeof(struct lookup *));
+    struct kw_disc_locator *locator = kw_calloc(1, sizeof(*locator));
+    locator->d = d;
+    locator->count = kw_seeds_parse(&locator->names, names, why, sizeof(why));
+    KW_ASSERT(locator->count > 0);
     locator->due_ms = kw_clock_ms() + INTERVAL_MS; /* the known addresses get the first chance */
     return locator;
 }
@@ -173,7 +163,6 @@ void kw_disc_locator_free(struct kw_disc_locator *locator) {
         locator->lookups[i]->locator = NULL;
         uv_cancel((uv_req_t *)&locator->lookups[i]->request);
     }
-    kw_free((void *)locator->lookups);
     kw_free(locator->names);
     kw_free(locator);
 }

@@ -6,13 +6,12 @@
 
 #include "base/table.h"
 #include "cluster/discovery/discovery.h"
-#include "cluster/nodes/control_link.h"
 #include "cluster/topology/seeds.h"
 
 /* An address with a control link. Discovery owns it until it is closed; it is then freed with its link. */
 struct kw_disc_peer {
     struct kw_table_node entry;   /* keyed by `addr` */
-    struct kw_discovery *d;       /* borrowed: outlives the peer */
+    struct kw_discovery *d;       /* borrowed until the peer is closed */
     struct kw_control_link *link; /* owned */
     char host[KW_TOPO_HOST_MAX + 1];
     unsigned port;
@@ -47,7 +46,6 @@ struct kw_disc_stats {
 };
 extern struct kw_disc_stats kw_disc_stats;
 
-struct kw_disc_hint;
 struct kw_disc_locator;
 
 struct kw_discovery {
@@ -57,15 +55,15 @@ struct kw_discovery {
     char own_id[KW_TOPO_ID_LEN + 1];
     struct kw_seed *seeds; /* owned */
     int seed_count;
-    struct kw_disc_peer **peers; /* owned */
-    unsigned peer_count, peer_cap;
+    struct kw_disc_peer *peers[KW_TOPO_NODES_MAX + KW_SEEDS_MAX]; /* owned */
+    unsigned peer_count;
     struct kw_table peers_by_addr;
     unsigned cursor;                 /* the next peer in the rotation, modulo peer_count */
     unsigned follow_ups;             /* polls that new disputes may still add to this round */
     uv_timer_t round_timer;          /* starts the next round */
     uv_timer_t merge_timer;          /* starts the next merge when something has changed */
     struct kw_topology *current;     /* owned reference */
-    struct kw_disc_hint *hint;       /* owned; may be NULL */
+    struct kw_topo_view *hint;       /* owned; may be NULL */
     struct kw_disc_locator *locator; /* owned; NULL without `names` */
     char fenced[KW_TOPO_ID_LEN + 1]; /* ID of the fenced node, or "" */
     bool hint_is_stale;              /* see kw_discovery_set_hint_stale() */
@@ -75,7 +73,6 @@ struct kw_discovery {
     enum kw_fence fence;
     void (*fence_done)(void *ctx); /* may be NULL */
     void *fence_ctx;
-    uint64_t version;
     uint64_t round;
     uint64_t round_began_ms;
     uint64_t polled_ms;     /* when the last round that polled began */
@@ -85,7 +82,7 @@ struct kw_discovery {
     bool started, closing;
     bool soon;  /* kw_discovery_refresh_soon() was called */
     bool dirty; /* a view or a link changed since the last merge */
-    unsigned open_handles;
+    unsigned open_timers;
     void (*closed)(void *ctx);
     void *closed_ctx;
 };
@@ -97,7 +94,7 @@ struct kw_disc_peer *kw_disc_add_peer(struct kw_discovery *d, const char *host, 
 
 /* Creates a peer and starts connecting. */
 struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, unsigned port, bool seed);
-/* Closes the peer. kw_disc_release() runs later, from the loop. */
+/* Closes the peer, which is freed later, from the loop. */
 void kw_disc_peer_close(struct kw_disc_peer *peer);
 /* Sends CLUSTER NODES and returns true, unless one is in flight or the link is down. */
 bool kw_disc_peer_poll(struct kw_disc_peer *peer);
@@ -106,10 +103,6 @@ void kw_disc_peer_check(struct kw_disc_peer *peer);
 
 /* Reports that the peer replied or its link failed. `changed` means that the topology may be affected. */
 void kw_disc_peer_done(struct kw_disc_peer *peer, bool changed);
-/* Reports that the peer is not a Redis node. */
-void kw_disc_peer_ignored(struct kw_disc_peer *peer);
-/* Reports that a peer or a timer has closed. The last one frees a discovery that is closing. */
-void kw_disc_release(struct kw_discovery *d);
 
 /* Returns true if the peer, which may be NULL, responds as the node with this ID. */
 bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id);
@@ -119,38 +112,31 @@ bool kw_disc_is_sampled(const struct kw_discovery *d);
 /* Polls the nodes that the peer's new view disputes. */
 void kw_disc_follow_up(struct kw_disc_peer *from);
 
-/* Returns a locator for a list in the syntax of seeds.h, or NULL if the list is invalid. */
+/* Returns a locator for a valid list in the syntax of seeds.h. */
 struct kw_disc_locator *kw_disc_locator_new(struct kw_discovery *d, const char *names);
 /* Looks for missing nodes and introduces those that have moved, at most once per second. Call this in each round. */
 void kw_disc_locator_run(struct kw_disc_locator *locator);
 /* Frees the locator, which may be NULL. A lookup in progress finishes in the background. */
 void kw_disc_locator_free(struct kw_disc_locator *locator);
 
-/* Takes ownership of `view`. */
-struct kw_disc_hint *kw_disc_hint_new(struct kw_topo_view *view);
-void kw_disc_hint_free(struct kw_disc_hint *hint); /* accepts NULL */
-
 /*
  * Moves the views of nodes that were removed from the cluster but still claim slots to the end of `views`. Returns the
  * number of other views. The merge cannot recognize such a node while the hint still lists it.
  */
-size_t kw_disc_hint_drop_removed(const struct kw_disc_hint *hint, const struct kw_topo_view **views, size_t n);
+size_t kw_disc_hint_drop_removed(const struct kw_topo_view *hint, const struct kw_topo_view **views, size_t n);
 
-enum { KW_DISC_HINT_VIEWS = 2 };
 /*
- * Returns the hint as views that must precede the nodes' `views` in a merge. Valid until the next call. With
- * `is_binding`, they void the claims of replaced primaries.
+ * Returns the hint as a view that must precede the nodes' `views` in a merge. The caller frees it. With
+ * `is_binding`, it voids the claims of replaced primaries.
  */
-void kw_disc_hint_views(struct kw_disc_hint *hint, bool is_binding, const struct kw_topo_view *const *views, size_t n,
-                        const struct kw_topo_view *out[KW_DISC_HINT_VIEWS]);
+struct kw_topo_view *kw_disc_hint_source(const struct kw_topo_view *hint, bool is_binding,
+                                         const struct kw_topo_view *const *views, size_t n);
 
 /* Returns true if the hint has no node in common with `topo`, which must not be NULL. */
-bool kw_disc_hint_is_foreign(const struct kw_disc_hint *hint, const struct kw_topology *topo);
-/* Runs kw_topo_view_compare() on the hint. */
-bool kw_disc_hint_compare(const struct kw_disc_hint *hint, const struct kw_topology *topo, bool *disputed);
+bool kw_disc_hint_is_foreign(const struct kw_topo_view *hint, const struct kw_topology *topo);
 /* Sets `sync` for every node of an unpublished topology. `hint` may be NULL. */
-void kw_disc_hint_mark_in_sync(const struct kw_disc_hint *hint, struct kw_topology *topo);
+void kw_disc_hint_mark_in_sync(const struct kw_topo_view *hint, struct kw_topology *topo);
 /* Returns true if any view comes from a node in the hint, and includes other nodes or slots. */
-bool kw_disc_hint_is_confirmed(const struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n);
+bool kw_disc_hint_is_confirmed(const struct kw_topo_view *hint, const struct kw_topo_view *const *views, size_t n);
 /* Adds the nodes of a hint for another cluster as peers. They are not in the topology yet. */
-void kw_disc_hint_add_peers(const struct kw_disc_hint *hint, struct kw_discovery *d);
+void kw_disc_hint_add_peers(const struct kw_topo_view *hint, struct kw_discovery *d);

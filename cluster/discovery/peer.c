@@ -5,7 +5,6 @@
  * up and its replies are valid. Any failure clears the ID and the view and is logged; the link reconnects
  * automatically.
  */
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -74,7 +73,7 @@ static bool set_view(struct kw_disc_peer *peer, struct kw_topo_view *view) {
     return !same;
 }
 
-/* Ignores a peer that is not a Redis Cluster node, and logs what it is. */
+/* Ignores a peer that is not a Redis Cluster node, and logs what it is. Reports if no valid seed is left. */
 static void ignore_peer(struct kw_disc_peer *peer, const char *what) {
     kw_log(KW_LOG_WARNING, "Ignoring %s%s:%u, which is %s, not a Redis Cluster node.%s",
            peer->seed ? "seed node " : "node ", peer->host, peer->port, what,
@@ -82,7 +81,13 @@ static void ignore_peer(struct kw_disc_peer *peer, const char *what) {
     peer->ignored = peer->decided = true;
     peer->wanted = false;
     kw_disc_peer_done(peer, true);
-    kw_disc_peer_ignored(peer);
+    struct kw_discovery *d = peer->d;
+    if (!d->opts.on_no_valid_seed || d->current || d->hint) return;
+    for (int i = 0; i < d->seed_count; i++) {
+        const struct kw_disc_peer *seed = kw_disc_find_peer(d, d->seeds[i].host, d->seeds[i].port);
+        if (!seed || !seed->ignored) return;
+    }
+    d->opts.on_no_valid_seed(d->opts.ctx);
 }
 
 /* Handles an error reply to a CLUSTER subcommand. Returns true if the topology may be affected. */
@@ -140,10 +145,14 @@ static void on_nodes(void *ctx, const redisReply *reply) {
     kw_disc_peer_done(peer, changed);
 }
 
+/* Sends a command with at most one argument. Callers may ignore a failure, because on_down reports a lost link. */
+static bool query(struct kw_disc_peer *peer, const char *command, const char *argument, kw_control_link_reply_fn *fn) {
+    const char *argv[] = {command, argument};
+    return kw_control_link_command(peer->link, fn, peer, argument ? 2 : 1, argv, NULL) == 0;
+}
+
 static bool send_cluster(struct kw_disc_peer *peer, const char *subcommand, kw_control_link_reply_fn *fn) {
-    const char *argv[] = {"CLUSTER", subcommand};
-    if (peer->polling || !peer->identified || peer->ignored) return false;
-    return kw_control_link_command(peer->link, fn, peer, KW_ARRAY_LEN(argv), argv, NULL) == 0;
+    return !peer->polling && peer->identified && !peer->ignored && query(peer, "CLUSTER", subcommand, fn);
 }
 
 bool kw_disc_peer_poll(struct kw_disc_peer *peer) {
@@ -187,46 +196,27 @@ void kw_disc_peer_check(struct kw_disc_peer *peer) {
     (void)send_cluster(peer, "MYID", on_id);
 }
 
-/* Copies the value of an INFO field, truncated to `size`. */
-static bool info_field(const redisReply *info, const char *name, char *value, size_t size) {
-    const char *at = strstr(info->str, name);
-    if (!at) return false;
-    at += strlen(name);
-    size_t len = strcspn(at, "\r\n");
-    if (len >= size) len = size - 1;
-    for (size_t i = 0; i < len; i++) value[i] = (char)(at[i] < ' ' || at[i] > '~' ? '?' : at[i]);
-    value[len] = '\0';
-    return true;
-}
-
-static void read_server_info(struct kw_disc_peer *peer, const redisReply *reply) {
-    if (strstr(reply->str, "\nredis_mode:sentinel")) {
+static void read_server_info(struct kw_disc_peer *peer, const char *info) {
+    bool is_valkey = kw_redis_info_find(info, "valkey_version") != NULL;
+    const char *field = is_valkey ? "valkey_version" : "redis_version";
+    if (kw_redis_info_is(info, "redis_mode", "sentinel")) {
         ignore_peer(peer, "a Sentinel");
-        return;
-    }
-    if (strstr(reply->str, "\nkeyway_role:meta")) {
+    } else if (kw_redis_info_is(info, "keyway_role", "meta")) {
         ignore_peer(peer, "a metadata node (use 'meta-nodes' for those)");
-        return;
+    } else if (kw_redis_info_find(info, field)) {
+        snprintf(peer->server_name, sizeof(peer->server_name), is_valkey ? "valkey" : "redis");
+        kw_redis_info_text(info, field, peer->server_version, sizeof(peer->server_version));
+        for (char *at = peer->server_version; *at; at++) *at = (char)(*at < ' ' || *at > '~' ? '?' : *at);
+        kw_disc_peer_done(peer, true);
     }
-    if (info_field(reply, "\nvalkey_version:", peer->server_version, sizeof(peer->server_version))) {
-        snprintf(peer->server_name, sizeof(peer->server_name), "valkey");
-    } else if (info_field(reply, "\nredis_version:", peer->server_version, sizeof(peer->server_version))) {
-        snprintf(peer->server_name, sizeof(peer->server_name), "redis");
-    } else {
-        return;
-    }
-    kw_disc_peer_done(peer, true);
 }
 
-/* If the node rejects HELLO or CLIENT INFO, the profile is left unchanged. */
 static void on_hello(void *ctx, const redisReply *reply) {
-    struct kw_disc_peer *peer = ctx;
-    if (reply) (void)kw_server_profile_parse_hello(&peer->profile, reply);
+    kw_server_profile_parse_hello(&((struct kw_disc_peer *)ctx)->profile, reply);
 }
 
 static void on_client_info(void *ctx, const redisReply *reply) {
-    struct kw_disc_peer *peer = ctx;
-    if (reply) (void)kw_server_profile_parse_client(&peer->profile, reply);
+    kw_server_profile_parse_client(&((struct kw_disc_peer *)ctx)->profile, reply);
 }
 
 static void on_commands(void *ctx, const redisReply *reply) {
@@ -250,13 +240,10 @@ static void on_commands(void *ctx, const redisReply *reply) {
 }
 
 static void query_commands(struct kw_disc_peer *peer) {
-    static const char *argv[] = {"COMMAND"};
-    if (!peer->d->opts.learn || peer->described) return;
-    peer->described = kw_control_link_command(peer->link, on_commands, peer, 1, argv, NULL) == 0;
+    if (peer->d->opts.learn && !peer->described) peer->described = query(peer, "COMMAND", NULL, on_commands);
 }
 
-/* Returns true if COMMAND was sent to a node with the same version and modules. Its reply is large and slow to parse.
- */
+/* Returns true if COMMAND was sent to a node with the same version and modules. Its reply is slow to parse. */
 static bool has_described_twin(const struct kw_disc_peer *peer) {
     for (unsigned i = 0; peer->profile.name[0] && i < peer->d->peer_count; i++) {
         const struct kw_disc_peer *other = peer->d->peers[i];
@@ -271,20 +258,15 @@ static bool has_described_twin(const struct kw_disc_peer *peer) {
 static void on_server_info(void *ctx, const redisReply *reply) {
     struct kw_disc_peer *peer = ctx;
     if (!reply) return;
-    if (reply->type == REDIS_REPLY_STRING) read_server_info(peer, reply);
+    if (reply->type == REDIS_REPLY_STRING) read_server_info(peer, reply->str);
     if (!peer->ignored && !has_described_twin(peer)) query_commands(peer);
 }
 
-/* Sends the initial queries. Send errors are ignored, because on_down reports a lost link. */
+/* Sends the initial queries. The version comes before the topology, so that the first client sees the correct one. */
 static void query_node(struct kw_disc_peer *peer) {
-    static const char *hello[] = {"HELLO"};
-    static const char *client_info[] = {"CLIENT", "INFO"};
-    static const char *info[] = {"INFO", "server"};
-
-    /* Get the version before the topology, so that the first client sees the correct one. */
-    (void)kw_control_link_command(peer->link, on_hello, peer, 1, hello, NULL);
-    (void)kw_control_link_command(peer->link, on_client_info, peer, 2, client_info, NULL);
-    (void)kw_control_link_command(peer->link, on_server_info, peer, 2, info, NULL);
+    (void)query(peer, "HELLO", NULL, on_hello);
+    (void)query(peer, "CLIENT", "INFO", on_client_info);
+    (void)query(peer, "INFO", "server", on_server_info);
     if (kw_disc_is_sampled(peer->d)) {
         kw_disc_peer_check(peer);
     } else {
@@ -295,14 +277,11 @@ static void query_node(struct kw_disc_peer *peer) {
 
 /* Only a proxy has this INFO section. */
 static void on_metadata(void *ctx, const redisReply *reply) {
-    static const char field[] = "\nproxy_id:";
     struct kw_disc_peer *peer = ctx;
     if (!reply) return;
-    const char *id = reply->type == REDIS_REPLY_STRING ? strstr(reply->str, field) : NULL;
     peer->identified = true;
-    if (id) {
-        size_t len = strlen(peer->d->own_id);
-        bool is_self = len > 0 && strncmp(id + strlen(field), peer->d->own_id, len) == 0;
+    if (kw_redis_info_find(kw_redis_string(reply), "proxy_id")) {
+        bool is_self = peer->d->own_id[0] && kw_redis_info_is(reply->str, "proxy_id", peer->d->own_id);
         ignore_peer(peer, is_self ? "this keyway-proxy itself" : "another keyway-proxy");
     } else {
         query_node(peer);
@@ -310,13 +289,11 @@ static void on_metadata(void *ctx, const redisReply *reply) {
 }
 
 static void on_up(void *ctx) {
-    static const char *metadata[] = {"INFO", "metadata"};
     struct kw_disc_peer *peer = ctx;
 
     kw_log(KW_LOG_VERBOSE, "Opened a control connection to %s:%u.", peer->host, peer->port);
     peer->ignored = false;
-    /* This fails only when the link is about to be lost. */
-    (void)kw_control_link_command(peer->link, on_metadata, peer, 2, metadata, NULL);
+    (void)query(peer, "INFO", "metadata", on_metadata);
     const char *name[] = {"CLIENT", "SETNAME", peer->d->opts.client_name};
     if (name[2]) (void)kw_control_link_command(peer->link, NULL, NULL, KW_ARRAY_LEN(name), name, NULL);
 }
@@ -358,11 +335,9 @@ bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id) {
 
 static void on_link_closed(void *ctx) {
     struct kw_disc_peer *peer = ctx;
-    struct kw_discovery *d = peer->d;
     KW_ASSERT(!peer->polling);
     kw_topo_view_free(peer->view);
     kw_free(peer);
-    kw_disc_release(d);
 }
 
 void kw_disc_peer_close(struct kw_disc_peer *peer) {

@@ -36,14 +36,12 @@ enum {
     UNLISTED_MS = 10 * 1000, /* how long to keep a peer that is not in the topology */
     VERIFY_ROUNDS = 10,      /* between polls while following the hints, whose source may be cut off from the nodes */
     CONNECTING_MAX = 64,     /* first attempts in progress; a thousand at once would all time out */
-    PEERS_MAX = KW_TOPO_NODES_MAX + KW_SEEDS_MAX,
 };
 
 struct kw_disc_stats kw_disc_stats;
 
 static void on_round(uv_timer_t *timer);
 static void on_merge(uv_timer_t *timer);
-static void schedule_merge(struct kw_discovery *d);
 
 /* Starts a timer from the current time instead of the loop's cached time. */
 static void start_timer(uv_timer_t *timer, uv_timer_cb callback, uint64_t delay_ms) {
@@ -63,14 +61,9 @@ struct kw_disc_peer *kw_disc_find_peer(const struct kw_discovery *d, const char 
 struct kw_disc_peer *kw_disc_add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
     KW_ASSERT(!d->closing);
     struct kw_disc_peer *peer = kw_disc_find_peer(d, host, port);
-    if (peer || d->peer_count >= PEERS_MAX) return peer;
-    if (d->peer_count == d->peer_cap) {
-        d->peer_cap = d->peer_cap ? d->peer_cap * 2 : 16;
-        d->peers = kw_realloc((void *)d->peers, d->peer_cap * sizeof(struct kw_disc_peer *));
-    }
+    if (peer || d->peer_count == KW_ARRAY_LEN(d->peers)) return peer;
     peer = d->peers[d->peer_count++] = kw_disc_peer_new(d, host, port, seed);
     kw_table_add(&d->peers_by_addr, &peer->entry, peer->addr, strlen(peer->addr));
-    d->open_handles++;
     return peer;
 }
 
@@ -209,7 +202,7 @@ static void poll_round(struct kw_discovery *d, bool full) {
 void kw_disc_follow_up(struct kw_disc_peer *from) {
     struct kw_discovery *d = from->d;
     if (index_of(from) < 0) return;
-    bool *disputed = kw_calloc(d->current->node_count, sizeof(*disputed));
+    bool disputed[KW_TOPO_NODES_MAX] = {0};
     bool agrees = kw_topo_view_compare(from->view, d->current, disputed);
     uint64_t now = kw_clock_ms();
     for (unsigned i = 0; !agrees && i < d->peer_count; i++) {
@@ -220,7 +213,6 @@ void kw_disc_follow_up(struct kw_disc_peer *from) {
         if (d->follow_ups > 0 && peer != from && peer->polled_ms + CURRENT_MS <= now)
             d->follow_ups -= kw_disc_peer_poll(peer);
     }
-    kw_free(disputed);
 }
 
 static int compare_newest_first(const void *a, const void *b) {
@@ -231,7 +223,7 @@ static int compare_newest_first(const void *a, const void *b) {
 
 /* Frees the views that are no longer in the sample. Call this before a merge. */
 static void prune_views(struct kw_discovery *d) {
-    struct kw_disc_peer **held = (struct kw_disc_peer **)kw_calloc(d->peer_count + 1, sizeof(struct kw_disc_peer *));
+    struct kw_disc_peer *held[KW_ARRAY_LEN(d->peers)];
     unsigned count = 0, recent = 0, extra = 0;
     for (unsigned i = 0; i < d->peer_count; i++) {
         if (d->peers[i]->view) held[count++] = d->peers[i];
@@ -244,7 +236,6 @@ static void prune_views(struct kw_discovery *d) {
         kw_topo_view_free(held[i]->view);
         held[i]->view = NULL;
     }
-    kw_free((void *)held);
 }
 
 /* Marks the nodes that the views dispute. Returns true if their own nodes leave failover to the metadata service. */
@@ -281,15 +272,14 @@ static bool may_change_soon(const struct kw_topology *topo, const struct kw_topo
 /* Recomputes the disputes. Call this after a merge, with a current topology. */
 static void review_disputes(struct kw_discovery *d) {
     const struct kw_topology *topo = d->current;
-    bool *disputed = kw_calloc(topo->node_count + 1, sizeof(*disputed));
-    d->hint_agrees = d->hint && kw_disc_hint_compare(d->hint, topo, disputed);
+    bool disputed[KW_TOPO_NODES_MAX] = {0};
+    d->hint_agrees = d->hint && kw_topo_view_compare(d->hint, topo, disputed);
     d->settled = review_views(d, disputed);
     for (unsigned i = 0; i < d->peer_count; i++) {
         int index = index_of(d->peers[i]);
         d->settled &= index < 0 || !disputed[index]; /* polling cannot settle a dispute about a dead node */
         d->peers[i]->disputed = index >= 0 && (disputed[index] || may_change_soon(topo, &topo->nodes[index]));
     }
-    kw_free(disputed);
 }
 
 /* ---- rounds ---- */
@@ -344,12 +334,6 @@ static void on_round(uv_timer_t *timer) {
 
 /* ---- the topology ---- */
 
-static void schedule_merge(struct kw_discovery *d) {
-    uint64_t delay = d->waiting == 0 ? SETTLE_MS : GRACE_MS;
-    if (uv_is_active((uv_handle_t *)&d->merge_timer) && uv_timer_get_due_in(&d->merge_timer) <= delay) return;
-    start_timer(&d->merge_timer, on_merge, delay);
-}
-
 /* Stores the lowest server version among the nodes, whose features all of them support. */
 static void describe_server(const struct kw_discovery *d, struct kw_topology *topo) {
     const struct kw_disc_peer *lowest = NULL;
@@ -359,15 +343,11 @@ static void describe_server(const struct kw_discovery *d, struct kw_topology *to
         if (!member || !peer->server_version[0]) continue;
         if (!lowest || strverscmp(peer->server_version, lowest->server_version) < 0) lowest = peer;
     }
-    const char *name = lowest ? lowest->server_name : d->current ? d->current->server_name : "";
-    const char *version = lowest ? lowest->server_version : d->current ? d->current->server_version : "";
-    snprintf(topo->server_name, sizeof(topo->server_name), "%s", name);
-    snprintf(topo->server_version, sizeof(topo->server_version), "%s", version);
-    if (lowest) {
-        topo->profile = lowest->profile;
-    } else if (d->current) {
-        topo->profile = d->current->profile;
-    }
+    if (!lowest && !d->current) return;
+    memcpy(topo->server_name, lowest ? lowest->server_name : d->current->server_name, sizeof(topo->server_name));
+    memcpy(topo->server_version, lowest ? lowest->server_version : d->current->server_version,
+           sizeof(topo->server_version));
+    topo->profile = lowest ? lowest->profile : d->current->profile;
 }
 
 /* Marks the nodes that respond as reachable. After a merge, those with a view are skipped: it has judged them. */
@@ -400,9 +380,8 @@ static void mark_fenced(const struct kw_discovery *d, struct kw_topology *topo) 
 static struct kw_topology *build_topology(struct kw_discovery *d) {
     unsigned count = 0;
     const struct kw_topology *current = d->current;
-    /* The hint's views come before the nodes' views. */
-    const struct kw_topo_view **all = kw_calloc(d->peer_count + KW_DISC_HINT_VIEWS, sizeof(struct kw_topo_view *));
-    const struct kw_topo_view **views = all + KW_DISC_HINT_VIEWS;
+    const struct kw_topo_view *all[1 + KW_ARRAY_LEN(d->peers)] = {0}, **views = all + 1; /* the hint comes first */
+    struct kw_topo_view *hint = NULL;
     for (unsigned i = 0; i < d->peer_count; i++) {
         if (d->peers[i]->view) views[count++] = d->peers[i]->view;
     }
@@ -413,12 +392,10 @@ static struct kw_topology *build_topology(struct kw_discovery *d) {
         bool replaced =
             current && kw_disc_hint_is_foreign(d->hint, current) && kw_disc_hint_is_confirmed(d->hint, views, count);
         if (replaced) current = NULL;
-        kw_disc_hint_views(d->hint, d->opts.follows_hints && !d->hint_is_stale, views, count, all);
-        count += KW_DISC_HINT_VIEWS;
-        views = all;
+        all[0] = hint = kw_disc_hint_source(d->hint, d->opts.follows_hints && !d->hint_is_stale, views, count);
     }
-    struct kw_topology *topo = kw_topology_merge(views, count, current);
-    kw_free((void *)all);
+    struct kw_topology *topo = kw_topology_merge(hint ? all : views, count + (hint != NULL), current);
+    kw_topo_view_free(hint);
     if (topo) mark_reachable(d, topo, true);
 
     if (topo && topo->owned_slots == 0 && d->current && d->current->owned_slots > 0) {
@@ -439,7 +416,7 @@ static struct kw_topology *build_topology(struct kw_discovery *d) {
 
 static void publish(struct kw_discovery *d, struct kw_topology *topo) {
     struct kw_topology *old = d->current;
-    topo->version = ++d->version;
+    topo->version = old ? old->version + 1 : 1;
     d->current = topo;
     kw_topology_log_change(old, topo);
     kw_topology_unref(old);
@@ -498,34 +475,9 @@ void kw_disc_peer_done(struct kw_disc_peer *peer, bool changed) {
     struct kw_discovery *d = peer->d;
     if (d->closing) return;
     d->dirty = d->dirty || changed || (!d->current && d->first_view_ms != 0);
-    if (d->dirty) schedule_merge(d);
-}
-
-void kw_disc_peer_ignored(struct kw_disc_peer *peer) {
-    struct kw_discovery *d = peer->d;
-    if (!d->opts.on_no_valid_seed || d->current || d->hint) return;
-    for (int i = 0; i < d->seed_count; i++) {
-        const struct kw_disc_peer *seed = kw_disc_find_peer(d, d->seeds[i].host, d->seeds[i].port);
-        if (!seed || !seed->ignored) return;
-    }
-    d->opts.on_no_valid_seed(d->opts.ctx);
-}
-
-void kw_disc_release(struct kw_discovery *d) {
-    KW_ASSERT(d->open_handles > 0);
-    if (--d->open_handles > 0 || !d->closing) return;
-    KW_ASSERT(d->peer_count == 0);
-    void (*closed)(void *ctx) = d->closed;
-    void *ctx = d->closed_ctx;
-    kw_topology_unref(d->current);
-    kw_disc_hint_free(d->hint);
-    kw_free((void *)d->auth.user);
-    kw_free((void *)d->auth.password);
-    kw_free(d->seeds);
-    kw_free((void *)d->peers);
-    kw_table_deinit(&d->peers_by_addr);
-    kw_free(d);
-    if (closed) closed(ctx);
+    uint64_t delay = d->waiting == 0 ? SETTLE_MS : GRACE_MS;
+    bool is_due_sooner = uv_is_active((uv_handle_t *)&d->merge_timer) && uv_timer_get_due_in(&d->merge_timer) <= delay;
+    if (d->dirty && !is_due_sooner) start_timer(&d->merge_timer, on_merge, delay);
 }
 
 /* ---- public functions ---- */
@@ -556,7 +508,6 @@ int kw_discovery_new(struct kw_discovery **out, uv_loop_t *loop, const struct kw
     d->loop = loop;
     d->opts = *opts;
     d->locator = opts->names ? kw_disc_locator_new(d, opts->names) : NULL;
-    KW_ASSERT(d->locator || !opts->names);
     snprintf(d->own_id, sizeof(d->own_id), "%s", opts->own_id ? opts->own_id : "");
     /* Borrowed only until this function returns. */
     d->opts.seeds = d->opts.names = d->opts.user = d->opts.password = d->opts.own_id = NULL;
@@ -570,7 +521,7 @@ int kw_discovery_new(struct kw_discovery **out, uv_loop_t *loop, const struct kw
     rc = uv_timer_init(loop, &d->merge_timer);
     KW_ASSERT(rc == 0);
     d->round_timer.data = d->merge_timer.data = d;
-    d->open_handles = 2;
+    d->open_timers = 2;
     *out = d;
     return 0;
 }
@@ -599,8 +550,11 @@ void kw_discovery_prefer_owner(struct kw_discovery *d, unsigned slot) {
 
 void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view) {
     KW_ASSERT(!d->closing);
-    kw_disc_hint_free(d->hint);
-    d->hint = view ? kw_disc_hint_new(view) : NULL;
+    kw_topo_view_free(d->hint);
+    d->hint = view;
+    for (unsigned i = 1; view && i < view->node_count; i++)
+        KW_ASSERT(strcmp(view->nodes[i - 1].id, view->nodes[i].id) < 0);
+    if (view) memset(view->open_slots, 0, sizeof(view->open_slots));
     d->dirty = d->hint_is_new = true;
     start_timer(&d->merge_timer, on_merge, 0);
     if (!d->opts.follows_hints) kw_discovery_refresh_soon(d);
@@ -641,7 +595,20 @@ int kw_discovery_command(struct kw_discovery *d, const struct kw_topo_node *node
 }
 
 static void on_timer_closed(uv_handle_t *handle) {
-    kw_disc_release(handle->data);
+    struct kw_discovery *d = handle->data;
+    KW_ASSERT(d->open_timers > 0);
+    if (--d->open_timers > 0) return;
+    KW_ASSERT(d->peer_count == 0);
+    void (*closed)(void *ctx) = d->closed;
+    void *ctx = d->closed_ctx;
+    kw_topology_unref(d->current);
+    kw_topo_view_free(d->hint);
+    kw_free((void *)d->auth.user);
+    kw_free((void *)d->auth.password);
+    kw_free(d->seeds);
+    kw_table_deinit(&d->peers_by_addr);
+    kw_free(d);
+    if (closed) closed(ctx);
 }
 
 void kw_discovery_close(struct kw_discovery *d, void (*closed)(void *ctx), void *ctx) {

@@ -25,8 +25,7 @@ static const char *find_last(struct kw_arg s, char mark) {
 static bool parse_id(struct kw_arg s, char id[KW_TOPO_ID_LEN + 1]) {
     if (s.len != KW_TOPO_ID_LEN) return false;
     for (size_t i = 0; i < s.len; i++) {
-        char c = s.data[i];
-        if (!((c >= '0' && c <= '9') || (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z'))) return false;
+        if (!isalnum((unsigned char)s.data[i])) return false;
     }
     memcpy(id, s.data, s.len);
     id[s.len] = '\0';
@@ -85,24 +84,24 @@ static bool parse_address(struct kw_arg field, struct kw_topo_view_node *node) {
 }
 
 struct flags {
-    bool myself, handshake, noaddr, primary, replica, fail, nofailover, replaced;
-    enum kw_sync sync;
+    bool myself, handshake, noaddr, primary, replica;
 };
 
-static struct flags parse_flags(struct kw_arg field) {
+/* Sets the flags that the node stores, and returns the others. */
+static struct flags parse_flags(struct kw_arg field, struct kw_topo_view_node *node) {
     struct flags f = {0};
     while (field.len > 0) {
         struct kw_arg flag = kw_arg_cut(&field, ',');
-        f.myself = f.myself || kw_arg_equals(flag, "myself");
-        f.handshake = f.handshake || kw_arg_equals(flag, "handshake");
-        f.noaddr = f.noaddr || kw_arg_equals(flag, "noaddr");
-        f.primary = f.primary || kw_arg_equals(flag, "master") || kw_arg_equals(flag, "primary");
-        f.replica = f.replica || kw_arg_equals(flag, "slave") || kw_arg_equals(flag, "replica");
-        f.fail = f.fail || kw_arg_equals(flag, "fail");
-        f.nofailover = f.nofailover || kw_arg_equals(flag, "nofailover");
-        f.replaced = f.replaced || kw_arg_equals(flag, "replaced");
+        f.myself |= kw_arg_equals(flag, "myself");
+        f.handshake |= kw_arg_equals(flag, "handshake");
+        f.noaddr |= kw_arg_equals(flag, "noaddr");
+        f.primary |= kw_arg_equals(flag, "master") || kw_arg_equals(flag, "primary");
+        f.replica |= kw_arg_equals(flag, "slave") || kw_arg_equals(flag, "replica");
+        node->fail |= kw_arg_equals(flag, "fail");
+        node->nofailover |= kw_arg_equals(flag, "nofailover");
+        node->replaced |= kw_arg_equals(flag, "replaced");
         for (enum kw_sync sync = KW_SYNC_OUT; sync <= KW_SYNC_IN; sync++) {
-            if (kw_arg_equals(flag, kw_sync_name(sync))) f.sync = sync;
+            if (kw_arg_equals(flag, kw_sync_name(sync))) node->sync = sync;
         }
     }
     return f;
@@ -167,16 +166,12 @@ static int parse_line(struct kw_topo_view *view, struct kw_arg *text, bool *seen
         !kw_arg_uint(epoch, UINT64_MAX, &node->epoch)) {
         return KW_EPROTOCOL;
     }
-    struct flags flags = parse_flags(flag_field);
+    struct flags flags = parse_flags(flag_field, node);
     if (flags.handshake && !flags.myself) return 0; /* a node in handshake has a temporary id */
     if (flags.primary && flags.replica) return KW_EPROTOCOL;
     if (!kw_arg_equals(primary, "-") && !parse_id(primary, node->primary_id)) return KW_EPROTOCOL;
     node->primary = !flags.replica;
     if (node->primary) node->primary_id[0] = '\0';
-    node->fail = flags.fail;
-    node->nofailover = flags.nofailover;
-    node->replaced = flags.replaced;
-    node->sync = flags.sync;
     if (flags.noaddr || node->port == 0) {
         node->host[0] = '\0';
         node->port = 0;

@@ -20,6 +20,6 @@ struct kw_server_profile {
     char client_fields[KW_PROFILE_FIELDS_MAX];
 };
 
-/* Parse a node's RESP2 reply to HELLO or CLIENT INFO. On failure, they return false and change nothing. */
-bool kw_server_profile_parse_hello(struct kw_server_profile *profile, const struct redisReply *reply);
-bool kw_server_profile_parse_client(struct kw_server_profile *profile, const struct redisReply *reply);
+/* Parse a node's RESP2 reply to HELLO or CLIENT INFO. A missing or malformed reply changes nothing. */
+void kw_server_profile_parse_hello(struct kw_server_profile *profile, const struct redisReply *reply);
+void kw_server_profile_parse_client(struct kw_server_profile *profile, const struct redisReply *reply);

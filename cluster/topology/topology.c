@@ -5,7 +5,6 @@
 #include "cluster/topology/topology.h"
 
 #include <stdatomic.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -52,12 +51,6 @@ struct kw_topology *kw_topology_clone(const struct kw_topology *topo) {
     copy->nodes = nodes;
     copy->replicas = replicas;
     return copy;
-}
-
-void kw_topo_node_set_addr(struct kw_topo_node *node, const char *host, unsigned port) {
-    snprintf(node->host, sizeof(node->host), "%s", host);
-    node->port = port;
-    snprintf(node->addr, sizeof(node->addr), "%s:%u", node->host, port & 0xffffU);
 }
 
 static bool has_primary(const struct kw_topology *topo, const struct kw_topo_node *node) {
@@ -183,12 +176,11 @@ enum kw_generation kw_topology_generation(const struct kw_topology *topo) {
 }
 
 bool kw_topology_is_degraded(const struct kw_topology *topo) {
-    if (topo->owned_slots < KW_SLOT_COUNT) return true;
     for (unsigned i = 0; i < topo->node_count; i++) {
         const struct kw_topo_node *node = &topo->nodes[i];
         if (node->slot_count > 0 && (node->failed || node->fenced || !node->reachable)) return true;
     }
-    return false;
+    return topo->owned_slots < KW_SLOT_COUNT;
 }
 
 unsigned kw_topology_served_slots(const struct kw_topology *topo) {
@@ -220,26 +212,6 @@ static bool same_node(const struct kw_topology *old, int from, const struct kw_t
     return strcmp(old->nodes[from].id, fresh->nodes[to].id) == 0;
 }
 
-/* Groups changed slots by old and new owner. Returns the number of groups, or MAX_LINES + 1 on overflow. */
-static unsigned collect_moves(const struct kw_topology *old, const struct kw_topology *fresh,
-                              struct move moves[MAX_LINES]) {
-    unsigned count = 0;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int from = old->owner[slot], to = fresh->owner[slot];
-        if (same_node(old, from, fresh, to)) continue;
-        unsigned i = 0;
-        while (i < count && i < MAX_LINES && !(moves[i].from == from && moves[i].to == to)) i++;
-        if (i == MAX_LINES) {
-            count = MAX_LINES + 1;
-        } else if (i == count) {
-            moves[count++] = (struct move){from, to, 1};
-        } else {
-            moves[i].slots++;
-        }
-    }
-    return count;
-}
-
 static const char *plural(unsigned count) {
     return count == 1 ? "" : "s";
 }
@@ -263,11 +235,23 @@ static void log_move(const struct kw_topology *old, const struct kw_topology *fr
     }
 }
 
+/* Groups the changed slots by their old and new owner. */
 static void log_moves(const struct kw_topology *old, const struct kw_topology *fresh) {
     struct move moves[MAX_LINES];
-    unsigned count = collect_moves(old, fresh, moves);
-    for (unsigned i = 0; i < count && i < MAX_LINES; i++) log_move(old, fresh, &moves[i]);
-    if (count > MAX_LINES) kw_log(KW_LOG_NOTICE, "More slots changed owner than are listed above.");
+    unsigned count = 0;
+    bool has_more = false;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int from = old->owner[slot], to = fresh->owner[slot];
+        if (same_node(old, from, fresh, to)) continue;
+        unsigned i = 0;
+        while (i < count && !(moves[i].from == from && moves[i].to == to)) i++;
+        has_more |= i == MAX_LINES;
+        if (i == MAX_LINES) continue;
+        if (i == count) moves[count++] = (struct move){from, to, 0};
+        moves[i].slots++;
+    }
+    for (unsigned i = 0; i < count; i++) log_move(old, fresh, &moves[i]);
+    if (has_more) kw_log(KW_LOG_NOTICE, "More slots changed owner than are listed above.");
 }
 
 static void log_nodes(const struct kw_topology *old, const struct kw_topology *fresh) {
@@ -299,13 +283,9 @@ static void log_nodes(const struct kw_topology *old, const struct kw_topology *f
     }
 }
 
-static bool totals_equal(const struct kw_topology *a, const struct kw_topology *b) {
-    return a->primary_count == b->primary_count && a->node_count == b->node_count && a->owned_slots == b->owned_slots &&
-           memcmp(a->owner, b->owner, sizeof(a->owner)) == 0;
-}
-
 void kw_topology_log_change(const struct kw_topology *old, const struct kw_topology *fresh) {
-    bool unchanged = old && totals_equal(old, fresh);
+    bool unchanged =
+        old && old->node_count == fresh->node_count && memcmp(old->owner, fresh->owner, sizeof(old->owner)) == 0;
     kw_log(unchanged ? KW_LOG_VERBOSE : KW_LOG_NOTICE, "Topology version %llu: %u shard%s, %u node%s, %u slot%s.",
            (unsigned long long)fresh->version, fresh->primary_count, plural(fresh->primary_count), fresh->node_count,
            plural(fresh->node_count), fresh->owned_slots, plural(fresh->owned_slots));

@@ -24,6 +24,7 @@ struct kw_topo_view {
     unsigned node_count;
     unsigned self;                           /* index of the "myself" node */
     unsigned owned_slots;                    /* slots that have an owner in this view */
+    bool is_hint;                            /* see cluster/discovery/metadata_view.c */
     struct kw_topo_view_node *nodes;         /* owned; excludes nodes in handshake */
     int16_t owner[KW_SLOT_COUNT];            /* index into nodes, or -1 */
     uint64_t open_slots[KW_SLOT_COUNT / 64]; /* from the "myself" line */
@@ -38,6 +39,3 @@ struct kw_topology *kw_topology_clone(const struct kw_topology *topo);
 
 /* Computes the derived fields: slot counts, shard count, replica lists and hashes. */
 void kw_topology_index(struct kw_topology *topo);
-
-/* Sets host, port and addr. */
-void kw_topo_node_set_addr(struct kw_topo_node *node, const char *host, unsigned port);

@@ -18,6 +18,7 @@
  *
  * Scratch memory is freed before the merge returns. At most KW_TOPO_NODES_MAX IDs are used.
  */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -38,7 +39,6 @@ struct entry {
     uint64_t *epoch;
     uint16_t self;
     bool used;
-    bool voter; /* it owns slots */
 };
 
 /* The merged state of one node ID. */
@@ -131,14 +131,10 @@ static void drop_duplicates(struct merge *m) {
         struct entry *e = &m->entries[i];
         if (!e->used) continue;
         struct entry *other = (struct entry *)m->nodes[e->self].self_view;
-        if (!other) {
-            m->nodes[e->self].self_view = e;
-        } else if (e->epoch[e->view->self] > other->epoch[other->view->self]) {
-            other->used = false;
-            m->nodes[e->self].self_view = e;
-        } else {
-            e->used = false;
-        }
+        e->used = !other || e->epoch[e->view->self] > other->epoch[other->view->self];
+        if (!e->used) continue;
+        if (other) other->used = false;
+        m->nodes[e->self].self_view = e;
     }
 }
 
@@ -191,18 +187,18 @@ static void drop_foreign(struct merge *m, const struct kw_topology *current) {
 }
 
 static void drop_forgotten(struct merge *m) {
-    size_t used = 0, known = 0;
+    size_t known = 0;
     for (size_t i = 0; i < m->entry_count; i++) {
         const struct entry *e = &m->entries[i];
         for (unsigned j = 0; e->used && j < e->view->node_count; j++) {
-            if (e->global[j] != NONE && e->global[j] != e->self) m->nodes[e->global[j]].listed_by++;
+            /* No node knows the source of the hint, so it vouches for itself. */
+            if (e->global[j] != NONE && (e->global[j] != e->self || e->view->is_hint))
+                m->nodes[e->global[j]].listed_by++;
         }
     }
-    for (size_t i = 0; i < m->entry_count; i++) {
-        used += m->entries[i].used;
+    for (size_t i = 0; i < m->entry_count; i++)
         known += m->entries[i].used && m->nodes[m->entries[i].self].listed_by > 0;
-    }
-    for (size_t i = 0; used > 1 && known > 0 && i < m->entry_count; i++) {
+    for (size_t i = 0; known > 0 && i < m->entry_count; i++) {
         struct entry *e = &m->entries[i];
         if (!e->used || m->nodes[e->self].listed_by > 0) continue;
         e->used = false;
@@ -357,9 +353,6 @@ static void describe_nodes(struct merge *m) {
             vote_address(node, line, own);
         }
     }
-    for (unsigned i = 0; i < m->node_count; i++) {
-        if (m->nodes[i].moved_to) m->nodes[i].addr_from = m->nodes[i].moved_to;
-    }
     for (size_t i = 0; i < m->entry_count; i++) {
         const struct entry *e = &m->entries[i];
         const struct kw_topo_view_node *line = &e->view->nodes[e->view->self];
@@ -373,13 +366,10 @@ static void mark_failed(struct merge *m, struct kw_topology *topo) {
     unsigned *votes = kw_calloc(2 * (size_t)m->node_count, sizeof(*votes));
     unsigned *fails = votes + m->node_count;
     bool have_voters = false;
-    for (size_t i = 0; i < m->entry_count; i++) {
-        m->entries[i].voter = m->entries[i].used && m->nodes[m->entries[i].self].owns;
-        have_voters |= m->entries[i].voter;
-    }
+    for (size_t i = 0; i < m->entry_count; i++) have_voters |= m->entries[i].used && m->nodes[m->entries[i].self].owns;
     for (size_t i = 0; i < m->entry_count; i++) {
         const struct entry *e = &m->entries[i];
-        if (!(have_voters ? e->voter : e->used)) continue;
+        if (!e->used || (have_voters && !m->nodes[e->self].owns)) continue;
         for (unsigned j = 0; j < e->view->node_count; j++) {
             if (e->global[j] == NONE || e->global[j] == e->self) continue;
             votes[e->global[j]]++;
@@ -388,8 +378,8 @@ static void mark_failed(struct merge *m, struct kw_topology *topo) {
     }
     for (unsigned i = 0; i < m->node_count; i++) {
         if (m->nodes[i].out < 0 || fails[i] == 0) continue;
-        bool unreachable = !m->nodes[i].self_view || !m->nodes[i].self_view->used;
-        topo->nodes[m->nodes[i].out].failed = 2 * fails[i] > votes[i] || (2 * fails[i] == votes[i] && unreachable);
+        struct kw_topo_node *node = &topo->nodes[m->nodes[i].out];
+        node->failed = 2 * fails[i] > votes[i] || (2 * fails[i] == votes[i] && !node->reachable);
     }
     kw_free(votes);
 }
@@ -413,9 +403,12 @@ static struct kw_topology *build_nodes(struct merge *m) {
     for (unsigned i = 0; i < count; i++) {
         struct merge_node *from = sorted[i];
         struct kw_topo_node *node = &topo->nodes[i];
+        const struct kw_topo_view_node *address = from->moved_to ? from->moved_to : from->addr_from;
         memcpy(node->id, from->id, sizeof(node->id));
-        kw_topo_node_set_addr(node, from->addr_from->host, from->addr_from->port);
-        memcpy(node->name, from->addr_from->name, sizeof(node->name));
+        snprintf(node->host, sizeof(node->host), "%s", address->host);
+        node->port = address->port;
+        snprintf(node->addr, sizeof(node->addr), "%s:%u", address->host, node->port & 0xffffU);
+        memcpy(node->name, address->name, sizeof(node->name));
         node->primary = from->owns || from->role_from->primary;
         /* A replica is listed with its primary's epoch, which must not lend weight to its own old claim. */
         uint64_t listed_epoch = from->owns && !from->role_from->primary ? 0 : from->role_from->epoch;
@@ -466,7 +459,7 @@ static void build_links(struct merge *m, struct kw_topology *topo) {
     for (size_t i = 0; i < m->entry_count; i++) {
         const struct entry *e = &m->entries[i];
         if (!e->used || !e->view->nodes[e->view->self].primary) continue;
-        int self = e->global[e->view->self] == NONE ? -1 : m->nodes[e->global[e->view->self]].out;
+        int self = m->nodes[e->self].out;
         for (size_t word = 0; word < KW_ARRAY_LEN(topo->open_slots); word++) {
             topo->open_slots[word] |= e->view->open_slots[word];
             if (self >= 0 && e->view->open_slots[word]) topo->nodes[self].has_open_slots = true;

@@ -1302,14 +1302,14 @@ static void test_addresses_are_kept_and_dropped(void **state KW_UNUSED) {
 static struct kw_topology *merge_with_hint(const char *hint_text, const char *const *texts,
                                            const struct kw_topology *current) {
     const struct kw_topo_view *all[8];
-    struct kw_disc_hint *hint = kw_disc_hint_new(view_of(hint_text));
-    unsigned count = KW_DISC_HINT_VIEWS;
+    struct kw_topo_view *hint = view_of(hint_text);
+    unsigned count = 1;
     for (; texts && *texts; texts++) all[count++] = view_of(*texts);
-    size_t kept = kw_disc_hint_drop_removed(hint, all + KW_DISC_HINT_VIEWS, count - KW_DISC_HINT_VIEWS);
-    kw_disc_hint_views(hint, true, all + KW_DISC_HINT_VIEWS, kept, all);
-    struct kw_topology *topo = kw_topology_merge(all, KW_DISC_HINT_VIEWS + kept, current);
-    for (unsigned i = KW_DISC_HINT_VIEWS; i < count; i++) kw_topo_view_free((struct kw_topo_view *)all[i]);
-    kw_disc_hint_free(hint);
+    size_t kept = kw_disc_hint_drop_removed(hint, all + 1, count - 1);
+    all[0] = kw_disc_hint_source(hint, true, all + 1, kept);
+    struct kw_topology *topo = kw_topology_merge(all, 1 + kept, current);
+    for (unsigned i = 0; i < count; i++) kw_topo_view_free((struct kw_topo_view *)all[i]);
+    kw_topo_view_free(hint);
     return topo;
 }
 
@@ -1416,7 +1416,7 @@ static void test_detects_hint_from_other_cluster(void **state KW_UNUSED) {
     static const char other[] = ID_D " 10.0.9.1:7000@17000 myself,master - 0 0 1 connected 0-16383\n";
     struct kw_topo_view *view = view_of(other), *of_a = view_of(both_shards);
     struct kw_topology *topo = merged(view);
-    struct kw_disc_hint *hint = kw_disc_hint_new(view_of(both_shards));
+    struct kw_topo_view *hint = view_of(both_shards);
     const struct kw_topo_view *views[] = {view, of_a};
     assert_true(kw_disc_hint_is_foreign(hint, topo));
     assert_false(kw_disc_hint_is_confirmed(hint, views, 1));
@@ -1425,7 +1425,7 @@ static void test_detects_hint_from_other_cluster(void **state KW_UNUSED) {
     topo = merged(of_a);
     assert_false(kw_disc_hint_is_foreign(hint, topo));
     kw_topology_unref(topo);
-    kw_disc_hint_free(hint);
+    kw_topo_view_free(hint);
     kw_topo_view_free(view);
     kw_topo_view_free(of_a);
     /* Without a current topology, the hint identifies the cluster. */
