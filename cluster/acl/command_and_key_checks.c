@@ -99,17 +99,12 @@ static void check_keys(struct check *check) {
 /* ---- Keyway's own commands: lock names are checked as keys */
 
 static void check_locks(struct check *check) {
-    switch (check->cmd->serving->handler) {
-    case KW_HANDLER_fenced: require_key(check, 1, KW_ACCESS_WRITE); break;
-    case KW_HANDLER_lock:
-        if (check->argc < 2 || is_option(check, 1, "list")) break;
-        for (size_t at = 2, end = at + kw_lock_count_names(check->argv + at, check->argc - at); at < end; at++) {
-            require_key(check, at,
-                        is_option(check, 1, "check") || is_option(check, 1, "info") ? KW_ACCESS_READ : KW_ACCESS_WRITE);
-        }
-        break;
-    default: break;
-    }
+    enum kw_handler handler = check->cmd->serving->handler;
+    if (handler == KW_HANDLER_fenced) require_key(check, 1, KW_ACCESS_WRITE);
+    if (handler != KW_HANDLER_lock || check->argc < 2 || is_option(check, 1, "list")) return;
+    unsigned access = is_option(check, 1, "check") || is_option(check, 1, "info") ? KW_ACCESS_READ : KW_ACCESS_WRITE;
+    size_t count = kw_lock_count_names(check->argv + 2, check->argc - 2);
+    for (size_t i = 0; i < count; i++) require_key(check, 2 + i, access);
 }
 
 /* ---- channels */

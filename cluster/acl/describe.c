@@ -107,8 +107,7 @@ static void append_keys(const struct kw_selector *selector, enum kw_acl_form for
     }
 }
 
-static void append_channels(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
-    (void)form;
+static void append_channels(const struct kw_selector *selector, struct kw_str *out) {
     if (selector->all_channels) kw_str_append_text(out, " &*");
     for (size_t i = 0; i < selector->channels.count; i++) kw_str_printf(out, " &%s", selector->channels.items[i].text);
 }
@@ -148,7 +147,7 @@ void kw_user_describe_selectors(const struct kw_user *user, enum kw_acl_form for
         struct kw_str rules = {0};
         append_keys(selector, form, &rules);
         if (!selector->all_channels) kw_str_append_text(&rules, " resetchannels");
-        append_channels(selector, form, &rules);
+        append_channels(selector, &rules);
         if (selector->limits_databases && !selector->database_count) kw_str_append_text(&rules, " resetdbs");
         append_databases(selector, &rules);
         append_commands(selector, form, &rules);
@@ -171,26 +170,21 @@ void kw_user_describe(const struct kw_user *user, enum kw_acl_form form, struct 
 
 /* ---- ACL GETUSER */
 
-static const struct {
-    const char *name;
-    void (*put)(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out);
-} fields[] = {{"commands", append_commands}, {"keys", append_keys}, {"channels", append_channels}};
-
 /* Appends a name and its rules, and frees `text`. */
 static void reply_rules(const char *name, struct kw_str *text, struct kw_str *out) {
-    kw_str_resp_text(out, name);
-    kw_str_resp_text(out, text->len ? text->data + 1 : "");
+    kw_str_resp_named_text(out, name, text->len ? text->data + 1 : "");
     kw_str_deinit(text);
 }
 
 static void reply_selector(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
-        struct kw_str text = {0};
-        fields[i].put(selector, form, &text);
-        reply_rules(fields[i].name, &text, out);
-    }
-    if (form != KW_FORM_VALKEY_9) return;
     struct kw_str text = {0};
+    append_commands(selector, form, &text);
+    reply_rules("commands", &text, out);
+    append_keys(selector, form, &text);
+    reply_rules("keys", &text, out);
+    append_channels(selector, &text);
+    reply_rules("channels", &text, out);
+    if (form != KW_FORM_VALKEY_9) return;
     if (!selector->limits_databases) kw_str_append_text(&text, " alldbs");
     append_databases(selector, &text);
     reply_rules("databases", &text, out);
@@ -198,8 +192,7 @@ static void reply_selector(const struct kw_selector *selector, enum kw_acl_form 
 
 void kw_user_reply(const struct kw_user *user, enum kw_acl_form form, int resp, struct kw_str *out) {
     const char *flags[FLAGS_MAX];
-    size_t flag_count = flags_of(user, form, flags),
-           selector_fields = KW_ARRAY_LEN(fields) + (form == KW_FORM_VALKEY_9);
+    size_t flag_count = flags_of(user, form, flags), selector_fields = 3 + (form == KW_FORM_VALKEY_9);
     struct kw_str limits = {0};
     append_limits(user, &limits);
     kw_str_resp_map(out, resp, 3 + selector_fields + (limits.len > 0));

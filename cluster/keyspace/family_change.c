@@ -168,9 +168,8 @@ static size_t append_unique(struct kw_str *out, const char *where, const struct 
                             const struct kw_args *other) {
     size_t found = 0;
     for (size_t i = 0; i < of->argc; i++) {
-        bool shared = false;
-        for (size_t k = 0; k < other->argc && !shared; k++) shared = kw_arg_same(of->argv[i], other->argv[k]);
-        if (!shared) kw_str_printf(out, "%s'family %s'", found++ ? ", " : where, of->argv[i].data);
+        if (kw_args_contain(other, of->argv[i])) continue;
+        kw_str_printf(out, "%s'family %s'", found++ ? ", " : where, of->argv[i].data);
     }
     return found;
 }

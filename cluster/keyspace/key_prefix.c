@@ -2,7 +2,6 @@
 #include "cluster/keyspace/key_prefix.h"
 
 #include <ctype.h>
-#include <string.h>
 
 #include "cluster/keyspace/numbered_databases.h"
 

@@ -18,7 +18,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/queue.h>
-#include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -148,10 +147,7 @@ static void *create_bounded_array(const redisReadTask *task, array_count count) 
 static struct conn *conn_new(struct kw_control_link *link) {
     struct conn *conn = kw_calloc(1, sizeof(*conn));
     conn->reader = redisReaderCreate();
-    if (!conn->reader) {
-        kw_free(conn);
-        return NULL;
-    }
+    KW_ASSERT(conn->reader); /* as in kw_calloc(), a failure of this small allocation is fatal */
     conn->functions = *conn->reader->fn;
     create_array = conn->functions.createArray;
     conn->functions.createArray = create_bounded_array;
@@ -348,29 +344,17 @@ static int authenticate(struct kw_control_link *link) {
     return send_command(link, on_auth, link, has_user ? 3 : 2, argv, NULL);
 }
 
-static int start_handshake(struct kw_control_link *link) {
-    const char *ping[] = {"PING"};
-    int rc = authenticate(link);
-    return rc != 0 ? rc : send_command(link, on_ping, link, 1, ping, NULL);
-}
-
 /* ---- connecting ---- */
-
-static int open_conn(struct kw_control_link *link, int fd) {
-    KW_ASSERT(!link->conn);
-    struct conn *conn = link->conn = conn_new(link);
-    if (!conn) {
-        close(fd);
-        return UV_ENOMEM;
-    }
-    kw_stream_init(&conn->stream, link->loop, &stream_user);
-    return kw_stream_open_to(&conn->stream, fd, link->opts.peer, link->host);
-}
 
 static void on_dialed(void *ctx, int fd, int err) {
     struct kw_control_link *link = ctx;
     link->dial = NULL;
-    if (fd >= 0) err = open_conn(link, fd);
+    KW_ASSERT(!link->conn);
+    if (fd >= 0) {
+        link->conn = conn_new(link);
+        kw_stream_init(&link->conn->stream, link->loop, &stream_user);
+        err = kw_stream_open_to(&link->conn->stream, fd, link->opts.peer, link->host);
+    }
     if (err != 0) {
         link_fail(link, KW_EUNREACHABLE, "%s%s", link->memory.unresolved ? "name not resolved: " : "",
                   uv_strerror(err));
@@ -379,7 +363,8 @@ static void on_dialed(void *ctx, int fd, int err) {
     KW_SM_MOVE(&link_sm, link, state, HANDSHAKE);
     if (link->slow_handshakes)
         uv_timer_start(&link->timer, on_timer, (uint64_t)link->opts.connect_timeout_ms << link->slow_handshakes, 0);
-    int rc = start_handshake(link);
+    int rc = authenticate(link);
+    if (rc == 0) rc = send_command(link, on_ping, link, 1, (const char *[]){"PING"}, NULL);
     if (rc != 0) link_fail(link, rc, "%s", kw_error_text(rc));
 }
 
@@ -439,8 +424,7 @@ struct kw_control_link *kw_control_link_new(uv_loop_t *loop, const struct kw_con
     struct kw_control_link *link = kw_calloc(1, sizeof(*link));
     link->loop = loop;
     link->opts = *opts;
-    link->host = kw_strdup(opts->host);
-    link->opts.host = link->host;
+    link->opts.host = link->host = kw_strdup(opts->host);
     if (link->opts.connect_timeout_ms == 0) link->opts.connect_timeout_ms = CONNECT_TIMEOUT_MS;
     if (link->opts.command_timeout_ms == 0) link->opts.command_timeout_ms = COMMAND_TIMEOUT_MS;
     if (link->opts.reply_max == 0) link->opts.reply_max = REPLY_MAX;
@@ -509,7 +493,6 @@ void kw_control_link_close(struct kw_control_link *link, void (*closed)(void *ct
     KW_SM_MOVE(&link_sm, link, state, CLOSED);
     link->closed = closed;
     link->closed_ctx = ctx;
-    uv_timer_stop(&link->timer);
     /* Before the socket: libuv runs close callbacks in reverse order. */
     uv_close((uv_handle_t *)&link->timer, on_timer_closed);
     disconnect(link);

@@ -5,11 +5,11 @@
 #include "cluster/nodes/failure_detector.h"
 
 #include <fcntl.h>
-#include <hiredis/hiredis.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -81,7 +81,6 @@ struct kw_prober {
     struct kw_table monitors;
     uint64_t ticked_ms;
     unsigned unconnected; /* monitors without a link */
-    unsigned open;        /* open handles: links and the timer */
     void (*closed)(void *ctx);
     void *closed_ctx;
 };
@@ -89,17 +88,6 @@ struct kw_prober {
 static struct monitor *next_monitor(const struct kw_prober *prober, const struct monitor *monitor) {
     struct kw_table_node *node = kw_table_next(&prober->monitors, monitor ? &monitor->node : NULL);
     return node ? KW_CONTAINER_OF(node, struct monitor, node) : NULL;
-}
-
-static void release_handle(struct kw_prober *prober) {
-    KW_ASSERT(prober->open > 0);
-    if (--prober->open > 0) return;
-    KW_ASSERT(prober->monitors.count == 0 && prober->unconnected == 0);
-    kw_table_deinit(&prober->monitors);
-    void (*closed)(void *) = prober->closed;
-    void *ctx = prober->closed_ctx;
-    kw_free(prober);
-    if (closed) closed(ctx);
 }
 
 /* ---- health */
@@ -371,7 +359,6 @@ static void connect_node(struct monitor *monitor) {
     };
     monitor->started_ms = kw_clock_ms();
     monitor->link = kw_control_link_new(prober->loop, &options);
-    prober->open++;
 }
 
 static void connect_batch(struct kw_prober *prober) {
@@ -414,12 +401,9 @@ static void on_timer(uv_timer_t *timer) {
     connect_batch(prober);
     for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next_monitor(prober, monitor)) {
         if (elapsed_ms >= STALL_MS) {
-            if (monitor->last_reply_ms) monitor->last_reply_ms += elapsed_ms;
-            if (monitor->pending_ms) monitor->pending_ms += elapsed_ms;
-            monitor->started_ms += elapsed_ms;
-            if (monitor->last_reply_ms > now) monitor->last_reply_ms = now;
-            if (monitor->pending_ms > now) monitor->pending_ms = now;
-            if (monitor->started_ms > now) monitor->started_ms = now;
+            if (monitor->last_reply_ms) monitor->last_reply_ms = MIN(monitor->last_reply_ms + elapsed_ms, now);
+            if (monitor->pending_ms) monitor->pending_ms = MIN(monitor->pending_ms + elapsed_ms, now);
+            monitor->started_ms = MIN(monitor->started_ms + elapsed_ms, now);
         }
         if (monitor->link) tick_monitor(monitor, now);
     }
@@ -434,22 +418,12 @@ static struct monitor *find_monitor(const struct kw_prober *prober, const char *
 }
 
 static void add_monitor(struct kw_prober *prober, const struct kw_probe_target *target) {
-    struct monitor *monitor = kw_calloc(1, sizeof(*monitor));
-    monitor->owner = prober;
-    monitor->wanted = true;
-    monitor->host_fd = -1;
-    monitor->probe.port = target->port;
+    struct monitor *monitor = kw_malloc(sizeof(*monitor));
+    *monitor = (struct monitor){.probe.port = target->port, .owner = prober, .host_fd = -1, .wanted = true};
     memcpy(monitor->probe.id, target->id, strnlen(target->id, KW_TOPO_ID_LEN));
     memcpy(monitor->probe.host, target->host, strnlen(target->host, KW_TOPO_HOST_MAX));
     kw_table_add(&prober->monitors, &monitor->node, monitor->probe.id, strlen(monitor->probe.id));
     prober->unconnected++;
-}
-
-static void on_link_closed(void *ctx) {
-    struct monitor *monitor = ctx;
-    struct kw_prober *prober = monitor->owner;
-    kw_free(monitor);
-    release_handle(prober);
 }
 
 static void remove_monitor(struct monitor *monitor) {
@@ -457,7 +431,7 @@ static void remove_monitor(struct monitor *monitor) {
     if (monitor->dial) kw_dial_cancel(monitor->dial);
     close_host_connection(monitor);
     if (monitor->link) {
-        kw_control_link_close(monitor->link, on_link_closed, monitor);
+        kw_control_link_close(monitor->link, kw_free, monitor);
     } else {
         KW_ASSERT(monitor->owner->unconnected > 0);
         monitor->owner->unconnected--;
@@ -508,11 +482,8 @@ int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_
 
 struct kw_prober *kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options) {
     KW_ASSERT(options->on_update && options->down_after_ms && options->busy_timeout_ms);
-    struct kw_prober *prober = kw_calloc(1, sizeof(*prober));
-    prober->loop = loop;
-    prober->options = *options;
-    prober->open = 1;
-    prober->ticked_ms = kw_clock_ms();
+    struct kw_prober *prober = kw_malloc(sizeof(*prober));
+    *prober = (struct kw_prober){.loop = loop, .options = *options, .ticked_ms = kw_clock_ms()};
     uv_timer_init(loop, &prober->timer);
     prober->timer.data = prober;
     uv_timer_start(&prober->timer, on_timer, TICK_MS, TICK_MS);
@@ -520,7 +491,11 @@ struct kw_prober *kw_prober_new(uv_loop_t *loop, const struct kw_prober_options 
 }
 
 static void on_timer_closed(uv_handle_t *handle) {
-    release_handle(handle->data);
+    struct kw_prober *prober = handle->data;
+    KW_ASSERT(prober->monitors.count == 0 && prober->unconnected == 0);
+    kw_table_deinit(&prober->monitors);
+    if (prober->closed) prober->closed(prober->closed_ctx);
+    kw_free(prober);
 }
 
 void kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx) {

@@ -69,5 +69,5 @@ void kw_prober_query(struct kw_prober *prober, const char *id);
 /* Sends a command on the node's connection; see kw_control_link_command. KW_EUNREACHABLE also for an unknown node. */
 int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_reply_fn *fn, void *ctx, int argc,
                       const char **argv, const size_t *argv_len);
-/* Closes the prober. `closed` runs from the loop after all memory is freed. */
+/* Closes the prober. `closed` runs later, from the loop. */
 void kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx);

@@ -60,26 +60,18 @@ static const char *find_word(const redisReply *config, const char *prefix) {
     return value ? strstr(value, prefix) : NULL;
 }
 
-static const char *find_marker(const redisReply *config) {
-    return find_word(config, MARKER_PREFIX);
-}
-
 static const char *run_id_of(const char *info) {
     const char *field = strstr(info, "\nrun_id:");
     return field ? field + strlen("\nrun_id:") : "unknown";
 }
 
-static bool has_managed_values(const redisReply *config) {
+/* Returns true if the node is managed, but its marker was overwritten. */
+static bool lost_marker(const redisReply *config) {
     for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {
         const char *value = current_value(config, managed[i].name);
         if (value && strcmp(value, managed[i].value) != 0) return false;
     }
-    return true;
-}
-
-/* Returns true if the node is managed, but its marker was overwritten. */
-static bool lost_marker(const redisReply *config) {
-    return !find_word(config, "keyway:") && has_managed_values(config);
+    return !find_word(config, "keyway:");
 }
 
 /* Fills plan->saved with the values that the node had before it was managed. */
@@ -112,7 +104,7 @@ void kw_node_config_plan_manage(struct kw_node_config_plan *plan, const char *in
         const char *value = current_value(config, managed[i].name);
         if (value && strcmp(value, managed[i].value) != 0) plan_add(plan, managed[i].name, managed[i].value);
     }
-    if (!ignored || find_marker(config)) return;
+    if (!ignored || find_word(config, MARKER_PREFIX)) return;
     kw_str_printf(&plan->marker, "%s%s" MARKER_PREFIX "%.*s", ignored, ignored[0] ? " " : "", RUN_ID_CHARS,
                   lost_marker(config) ? "unknown" : run_id_of(info));
     for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {
@@ -123,7 +115,7 @@ void kw_node_config_plan_manage(struct kw_node_config_plan *plan, const char *in
 
 /* The file is unaffected only if the node did not start with the managed values, and has provably not rewritten it. */
 static bool is_file_affected(const char *info, const redisReply *config) {
-    const char *marker = find_marker(config);
+    const char *marker = find_word(config, MARKER_PREFIX);
     if (strstr(info, "\nconfig_file:\r")) return false;
     if (marker && strncmp(marker + strlen(MARKER_PREFIX), run_id_of(info), RUN_ID_CHARS) != 0) return true;
     return lost_marker(config) || strstr(info, "cmdstat_config|rewrite:") || strstr(info, "cmdstat_config|resetstat:");

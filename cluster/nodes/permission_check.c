@@ -9,7 +9,6 @@
 #include "cluster/nodes/permission_check.h"
 
 #include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/secret.h"
@@ -147,8 +146,7 @@ static void on_info(void *ctx, const redisReply *reply) {
 
 /* With this setting off, a replica rejects scripts while its primary is down, which is when a promotion needs one. */
 static void on_stale_data(void *ctx, const redisReply *reply) {
-    bool found = reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2 && reply->element[1]->str;
-    if (found && strcmp(reply->element[1]->str, "no") == 0)
+    if (kw_redis_text_is(kw_redis_at(reply, 1), "no"))
         record_script_error(ctx, "during a failover, unless you set 'replica-serve-stale-data yes'");
     check_restart(ctx, reply);
 }
