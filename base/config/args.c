@@ -93,7 +93,6 @@ void kw_config_hide_args(const struct kw_config *cfg, int argc, char **argv) {
             if (secret && *arg) mask(arg + 1);
         } else if (secret) {
             mask(arg);
-            secret = false; /* the directive has only one value */
         }
     }
 }

@@ -639,6 +639,18 @@ static void test_masks_secret_arguments(void **state) {
     for (size_t i = 0; i < KW_ARRAY_LEN(args); i++) assert_string_equal(argv[i], want[i]);
 }
 
+static void test_masks_every_field_of_a_secret_entry(void **state KW_UNUSED) {
+    const struct kw_config_row with_user[] = {
+        rows[0], {"user", KW_CONFIG_TABLE, KW_CONFIG_MASKED, AT(TEXT, families), .value = "", .help = "A user"}};
+    struct kw_config *cfg = kw_config_new(with_user, KW_ARRAY_LEN(with_user), NULL);
+    char name[] = "ann", password[] = ">hush", port[] = "5";
+    char *argv[] = {"keyway", "--user", name, password, "--port", port};
+    kw_config_hide_args(cfg, (int)KW_ARRAY_LEN(argv), argv);
+    assert_string_equal(password, "*****");
+    assert_string_equal(port, "5");
+    kw_config_free(cfg);
+}
+
 /* ---- rewrite ---- */
 
 static const char *rewritten(struct fixture *f, const char *old) {
@@ -938,6 +950,7 @@ int main(void) {
         CASE(test_secret),
         CASE(test_secret_from_the_environment),
         CASE(test_masks_secret_arguments),
+        CASE(test_masks_every_field_of_a_secret_entry),
         CASE(test_rewrite_preserves_current_lines),
         CASE(test_rewrite_updates_changed_lines),
         CASE(test_rewrite_adds_marker_once),
