@@ -179,13 +179,17 @@ static KW_INLINE bool has_room(const struct kw_outq *q, size_t len) {
 
 /* Appends an empty segment in a new chunk. Returns false if out of memory. */
 static KW_NOINLINE bool add_chunk(struct kw_outq *q, struct kw_pool *pool, size_t cap) {
-    struct kw_chunk *chunk = kw_chunk_new_try(pool, cap);
-    struct kw_seg *seg = chunk ? seg_new_try(pool) : NULL;
-    if (!seg) {
-        if (chunk) kw_chunk_unref(chunk);
+    struct kw_seg *seg = seg_new_try(pool);
+    if (!seg) return false;
+    seg->chunk = kw_chunk_new_try(pool, cap);
+    if (!seg->chunk) {
+        pool->live--;
+        pool->bytes -= sizeof(*seg);
+        kw_free(seg);
         return false;
     }
-    *seg = (struct kw_seg){.chunk = chunk};
+    seg->off = 0;
+    seg->len = 0;
     push(q, seg);
     return true;
 }
