@@ -6,9 +6,8 @@
  * peer replies with that number and its current term. If that is the leader's term, the peer had not voted for a newer
  * leader when the query was sent. A quorum of such replies confirms leadership without a disk write.
  *
- * This node sends queries on its `outbound` connections and replies on the `inbound` ones. An outbound connection is
- * connecting (`dial`), up (`tcp`), or waiting 150 ms to reconnect (`retry`). After removal from the list, it is freed
- * when all of these have finished. Runs on the loop thread.
+ * This node sends queries on its `outbound` connections and replies on the `inbound` ones. A member's outbound
+ * connection is connecting (`dial`), up, or waiting 150 ms to reconnect (`retry`). Runs on the loop thread.
  */
 #include <stdio.h>
 #include <string.h>
@@ -17,49 +16,58 @@
 #include "raft/pages/bytes.h"
 #include "raft/transport_internal.h"
 
-enum { RETRY_MS = 150, QUERY_BYTES = 8, REPLY_BYTES = 16, FRAMES_MAX = 8 };
+enum { RETRY_MS = 150, QUERY_BYTES = 8, REPLY_BYTES = 16, INPUT_BYTES = 128 };
 
+struct connection {
+    uv_tcp_t *tcp; /* owned; NULL if it is down */
+    unsigned char in[INPUT_BYTES];
+    size_t in_len;
+};
+
+/* A node that has been a member, or has authenticated. The record lasts as long as the transport. */
 struct kw_hint {
     struct kw_hint *next;
     struct kw_raft_transport *transport; /* borrowed */
     uint64_t id;
-    char *address; /* owned */
+    char *address; /* owned; NULL unless the node is a member */
+    bool was_member;
     struct kw_raft_dial *dial;
-    uv_tcp_t *tcp;
-    unsigned level; /* the peer's format level, from the handshake */
     uv_timer_t retry;
-    bool listed, closing;
-    unsigned char in[REPLY_BYTES * FRAMES_MAX];
-    size_t in_len;
+    struct connection outbound, inbound;
+    unsigned level;                /* the peer's format level, from the handshake of `outbound` */
+    char source[INET6_ADDRSTRLEN]; /* of `inbound`; empty if unusable */
 };
 
-struct kw_inbound_hint {
-    struct kw_inbound_hint *next;
-    struct kw_raft_transport *transport; /* borrowed */
-    uint64_t id;
-    uv_tcp_t *tcp;                 /* owned */
-    char source[INET6_ADDRSTRLEN]; /* empty if unusable */
-    unsigned char in[QUERY_BYTES * FRAMES_MAX];
-    size_t in_len;
-};
+static struct kw_hint *find(const struct kw_raft_transport *transport, uint64_t id) {
+    struct kw_hint *hint = transport->hints;
+    while (hint && hint->id != id) hint = hint->next;
+    return hint;
+}
 
-static void hint_dial(struct kw_hint *hint);
+static struct kw_hint *find_or_add(struct kw_raft_transport *transport, uint64_t id) {
+    KW_ASSERT(transport->self.id && !transport->closing);
+    struct kw_hint *hint = find(transport, id);
+    if (hint) return hint;
+    hint = kw_malloc(sizeof(*hint));
+    *hint = (struct kw_hint){.next = transport->hints, .transport = transport, .id = id};
+    uv_timer_init(transport->loop, &hint->retry);
+    hint->retry.data = hint;
+    transport->hints = hint;
+    return hint;
+}
+
+/* ---- connections */
 
 /* Drops `done` bytes, and moves any partial frame to the front. */
-static void consume(unsigned char *in, size_t *in_len, size_t done) {
-    KW_ASSERT(done <= *in_len);
-    *in_len -= done;
-    memmove(in, in + done, *in_len);
+static void consume(struct connection *connection, size_t done) {
+    KW_ASSERT(done <= connection->in_len);
+    connection->in_len -= done;
+    memmove(connection->in, connection->in + done, connection->in_len);
 }
 
-static void on_hint_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv_buf_t *buf) {
-    struct kw_hint *hint = handle->data;
-    *buf = uv_buf_init((char *)hint->in + hint->in_len, (unsigned)(sizeof(hint->in) - hint->in_len));
-}
-
-static void on_inbound_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv_buf_t *buf) {
-    struct kw_inbound_hint *inbound = handle->data;
-    *buf = uv_buf_init((char *)inbound->in + inbound->in_len, (unsigned)(sizeof(inbound->in) - inbound->in_len));
+static void on_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv_buf_t *buf) {
+    struct connection *connection = handle->data;
+    *buf = uv_buf_init((char *)connection->in + connection->in_len, (unsigned)(INPUT_BYTES - connection->in_len));
 }
 
 static void on_tcp_closed(uv_handle_t *handle) {
@@ -69,247 +77,183 @@ static void on_tcp_closed(uv_handle_t *handle) {
 }
 
 /* The close callback frees the handle. No more read callbacks run. */
-static void close_tcp(struct kw_raft_transport *transport, uv_tcp_t *tcp) {
-    transport->objects++;
-    tcp->data = transport;
-    uv_close((uv_handle_t *)tcp, on_tcp_closed);
+static void disconnect(struct kw_hint *hint, struct connection *connection) {
+    if (!connection->tcp) return;
+    hint->transport->objects++;
+    connection->tcp->data = hint->transport;
+    uv_close((uv_handle_t *)connection->tcp, on_tcp_closed);
+    connection->tcp = NULL;
 }
+
+/* Takes ownership of the socket and starts reading. If that fails, the connection stays down. */
+static void adopt(struct kw_hint *hint, struct connection *connection, uv_tcp_t *tcp, uv_read_cb on_read) {
+    *connection = (struct connection){.tcp = tcp};
+    tcp->data = connection;
+    if (uv_read_start((uv_stream_t *)tcp, on_alloc, on_read) != 0) disconnect(hint, connection);
+}
+
+/* ---- outbound */
+
+static void hint_dial(struct kw_hint *hint);
 
 static void on_retry(uv_timer_t *timer) {
     hint_dial(timer->data);
 }
 
-static void hint_schedule_retry(struct kw_hint *hint) {
-    uv_timer_start(&hint->retry, on_retry, RETRY_MS, 0);
-}
-
 static void hint_lost(struct kw_hint *hint) {
-    KW_ASSERT(hint->tcp && !hint->closing);
-    struct kw_raft_transport *transport = hint->transport;
-    close_tcp(transport, hint->tcp);
-    hint->tcp = NULL;
-    hint_schedule_retry(hint);
-    if (transport->options.on_peer) transport->options.on_peer(transport->options.ctx, hint->id, false);
+    KW_ASSERT(hint->outbound.tcp && hint->address);
+    const struct kw_raft_transport_options *options = &hint->transport->options;
+    disconnect(hint, &hint->outbound);
+    uv_timer_start(&hint->retry, on_retry, RETRY_MS, 0);
+    if (options->on_peer) options->on_peer(options->ctx, hint->id, false);
 }
 
 /* Only the last reply matters, because it also covers all earlier queries. */
-static void on_hint_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf KW_UNUSED) {
-    struct kw_hint *hint = stream->data;
-    struct kw_raft_transport *transport = hint->transport;
-    if (count == 0) return;
+static void on_replies(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf KW_UNUSED) {
+    struct kw_hint *hint = KW_CONTAINER_OF(stream->data, struct kw_hint, outbound);
+    const struct kw_raft_transport_options *options = &hint->transport->options;
     if (count < 0) {
         hint_lost(hint);
         return;
     }
-    hint->in_len += (size_t)count;
-    size_t complete = hint->in_len - hint->in_len % REPLY_BYTES;
+    hint->outbound.in_len += (size_t)count;
+    size_t complete = hint->outbound.in_len / REPLY_BYTES * REPLY_BYTES;
     if (complete == 0) return;
-    const unsigned char *last = hint->in + complete - REPLY_BYTES;
+    const unsigned char *last = hint->outbound.in + complete - REPLY_BYTES;
     uint64_t number = kw_get64(last), term = kw_get64(last + 8);
-    consume(hint->in, &hint->in_len, complete);
-    if (transport->options.on_term) transport->options.on_term(transport->options.ctx, hint->id, number, term);
+    consume(&hint->outbound, complete);
+    if (options->on_term) options->on_term(options->ctx, hint->id, number, term);
 }
 
-/* Drops the query if the send buffer is full. The next query may get through. */
-static bool hint_query(struct kw_hint *hint, uint64_t number) {
-    unsigned char query[QUERY_BYTES];
-    kw_put64(query, number);
-    uv_buf_t buf = uv_buf_init((char *)query, sizeof(query));
-    int sent = hint->tcp ? uv_try_write((uv_stream_t *)hint->tcp, &buf, 1) : UV_ENOTCONN;
-    if (sent > 0 && sent < QUERY_BYTES) hint_lost(hint); /* a partial write breaks the framing */
-    return sent == QUERY_BYTES;
-}
-
+/* Drops the query for a peer whose send buffer is full. The next query may get through. */
 unsigned kw_raft_transport_query_terms(struct kw_raft_transport *transport, uint64_t number) {
+    char query[QUERY_BYTES];
+    kw_put64(query, number);
+    uv_buf_t buf = uv_buf_init(query, sizeof(query));
     unsigned sent_count = 0;
-    for (struct kw_hint *hint = transport->hints.outbound; hint; hint = hint->next)
-        sent_count += hint_query(hint, number);
+    for (struct kw_hint *hint = transport->hints; hint; hint = hint->next) {
+        int sent = hint->outbound.tcp ? uv_try_write((uv_stream_t *)hint->outbound.tcp, &buf, 1) : UV_ENOTCONN;
+        if (sent > 0 && sent < QUERY_BYTES) hint_lost(hint); /* a partial write breaks the framing */
+        sent_count += sent == QUERY_BYTES;
+    }
     return sent_count;
 }
 
 unsigned kw_raft_transport_level(const struct kw_raft_transport *transport, uint64_t id) {
-    const struct kw_hint *hint = transport->hints.outbound;
-    while (hint && hint->id != id) hint = hint->next;
-    return hint && hint->tcp ? hint->level : 0;
+    const struct kw_hint *hint = find(transport, id);
+    return hint && hint->outbound.tcp ? hint->level : 0;
 }
 
-static void hint_maybe_free(struct kw_hint *hint) {
-    KW_ASSERT(hint->closing);
-    struct kw_raft_transport *transport = hint->transport;
-    if (hint->dial || hint->retry.data) return;
-    kw_free(hint->address);
-    kw_free(hint);
-    kw_transport_unref(transport);
-}
-
-static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled KW_UNUSED) {
+static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled) {
     struct kw_hint *hint = ctx;
-    struct kw_raft_transport *transport = hint->transport;
-    if (tcp) hint->level = kw_raft_dial_level(hint->dial);
-    hint->dial = NULL;
-    if (tcp && !hint->closing) {
-        tcp->data = hint;
-        hint->in_len = 0;
-        if (uv_read_start((uv_stream_t *)tcp, on_hint_alloc, on_hint_read) == 0) {
-            hint->tcp = tcp;
-            if (transport->options.on_peer) transport->options.on_peer(transport->options.ctx, hint->id, true);
-            return;
-        }
+    const struct kw_raft_transport_options *options = &hint->transport->options;
+    KW_ASSERT(!tcp || !canceled);
+    if (tcp) {
+        hint->level = kw_raft_dial_level(hint->dial);
+        adopt(hint, &hint->outbound, tcp, on_replies);
     }
-    if (tcp) close_tcp(transport, tcp);
-    if (hint->closing) {
-        hint_maybe_free(hint);
-    } else {
-        hint_schedule_retry(hint);
+    hint->dial = NULL;
+    if (hint->outbound.tcp) {
+        if (options->on_peer) options->on_peer(options->ctx, hint->id, true);
+    } else if (hint->address) {
+        uv_timer_start(&hint->retry, on_retry, canceled ? 0 : RETRY_MS, 0); /* canceled: the address has changed */
     }
 }
 
 static void hint_dial(struct kw_hint *hint) {
-    KW_ASSERT(!hint->dial && !hint->tcp && !hint->closing);
+    KW_ASSERT(!hint->dial && !hint->outbound.tcp && hint->address);
     hint->dial = kw_raft_dial_start(hint->transport, hint->id, hint->address, KW_PURPOSE_HINT, on_dialed, hint);
-    if (!hint->dial) hint_schedule_retry(hint);
+    if (!hint->dial) uv_timer_start(&hint->retry, on_retry, RETRY_MS, 0);
 }
 
-static void hint_new(struct kw_raft_transport *transport, uint64_t id, const char *address) {
-    struct kw_hint *hint = kw_malloc(sizeof(*hint));
-    *hint = (struct kw_hint){.transport = transport, .id = id, .address = kw_strdup(address), .listed = true};
-    transport->objects++;
-    uv_timer_init(transport->loop, &hint->retry);
-    hint->retry.data = hint;
-    hint->next = transport->hints.outbound;
-    transport->hints.outbound = hint;
-    hint_dial(hint);
-}
-
-static void on_retry_closed(uv_handle_t *handle) {
-    struct kw_hint *hint = handle->data;
-    hint->retry.data = NULL;
-    hint_maybe_free(hint);
-}
-
-/* The hint must already be unlinked. */
-static void hint_close(struct kw_hint *hint) {
-    KW_ASSERT(!hint->closing);
-    hint->closing = true;
+/* Closes the outbound connection without reporting that, and stops reconnecting. */
+static void forget_address(struct kw_hint *hint) {
     if (hint->dial) kw_raft_dial_cancel(hint->dial);
-    if (hint->tcp) close_tcp(hint->transport, hint->tcp);
-    hint->tcp = NULL;
-    uv_close((uv_handle_t *)&hint->retry, on_retry_closed);
+    disconnect(hint, &hint->outbound);
+    uv_timer_stop(&hint->retry);
+    kw_free(hint->address);
+    hint->address = NULL;
 }
 
-/* Closes the connections whose `listed` flag is clear. */
-static void prune(struct kw_hints *hints) {
-    struct kw_hint **at = &hints->outbound;
-    while (*at) {
-        struct kw_hint *hint = *at;
-        if (hint->listed) {
-            at = &hint->next;
-        } else {
-            *at = hint->next;
-            hints->pruned[hints->pruned_count++ % KW_ARRAY_LEN(hints->pruned)] = hint->id;
-            hint_close(hint);
-        }
-    }
-}
-
-static struct kw_hint *find(struct kw_hints *hints, uint64_t id, const char *address) {
-    for (struct kw_hint *hint = hints->outbound; hint; hint = hint->next) {
-        if (hint->id == id && strcmp(hint->address, address) == 0) return hint;
+const struct raft_server *kw_raft_find_server(const struct raft_configuration *conf, uint64_t id) {
+    for (unsigned i = 0; i < conf->n; i++) {
+        if (conf->servers[i].id == id) return &conf->servers[i];
     }
     return NULL;
 }
 
 void kw_raft_transport_peers(struct kw_raft_transport *transport, const struct raft_configuration *conf) {
-    struct kw_hints *hints = &transport->hints;
     if (transport->closing) return;
-    KW_ASSERT(transport->opened);
-    for (struct kw_hint *hint = hints->outbound; hint; hint = hint->next) hint->listed = false;
     for (unsigned i = 0; i < conf->n; i++) {
-        struct kw_hint *known = find(hints, conf->servers[i].id, conf->servers[i].address);
-        if (known) known->listed = true;
+        if (conf->servers[i].id != transport->self.id) find_or_add(transport, conf->servers[i].id)->was_member = true;
     }
-    prune(hints);
-    for (unsigned i = 0; i < conf->n; i++) {
-        const struct raft_server *server = &conf->servers[i];
-        if (server->id == transport->self.id || find(hints, server->id, server->address)) continue;
-        hint_new(transport, server->id, server->address);
+    for (struct kw_hint *hint = transport->hints; hint; hint = hint->next) {
+        const struct raft_server *server = kw_raft_find_server(conf, hint->id);
+        if (server && hint->address && strcmp(hint->address, server->address) == 0) continue;
+        forget_address(hint);
+        if (!server) continue;
+        hint->address = kw_strdup(server->address);
+        if (!hint->dial) hint_dial(hint);
     }
 }
 
-static void inbound_close(struct kw_inbound_hint **at) {
-    struct kw_inbound_hint *inbound = *at;
-    *at = inbound->next;
-    close_tcp(inbound->transport, inbound->tcp);
-    kw_free(inbound);
-}
+/* ---- inbound */
 
-static bool inbound_reply(struct kw_inbound_hint *inbound) {
-    const struct kw_raft_transport *transport = inbound->transport;
-    unsigned char replies[REPLY_BYTES * FRAMES_MAX];
+/* Returns false if the replies could not be sent. */
+static bool reply_to_queries(struct connection *inbound, const struct kw_raft_transport_options *options) {
+    unsigned char replies[INPUT_BYTES / QUERY_BYTES * REPLY_BYTES];
     size_t complete = inbound->in_len - inbound->in_len % QUERY_BYTES, len = 0;
-    uint64_t term = transport->options.term ? transport->options.term(transport->options.ctx) : 0;
-    for (size_t at = 0; transport->options.term && at < complete; at += QUERY_BYTES, len += REPLY_BYTES) {
+    for (size_t at = 0; options->term && at < complete; at += QUERY_BYTES, len += REPLY_BYTES) {
         memcpy(replies + len, inbound->in + at, QUERY_BYTES);
-        kw_put64(replies + len + QUERY_BYTES, term);
+        kw_put64(replies + len + QUERY_BYTES, options->term(options->ctx));
     }
-    consume(inbound->in, &inbound->in_len, complete);
+    consume(inbound, complete);
     if (len == 0) return true;
     uv_buf_t buf = uv_buf_init((char *)replies, (unsigned)len);
     return uv_try_write((uv_stream_t *)inbound->tcp, &buf, 1) == (int)len;
 }
 
-static void on_inbound_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf KW_UNUSED) {
-    if (count == 0) return;
-    struct kw_inbound_hint *inbound = stream->data, **at = &inbound->transport->hints.inbound;
-    if (count > 0) inbound->in_len += (size_t)count;
-    if (count > 0 && inbound_reply(inbound)) return;
-    while (*at != inbound) at = &(*at)->next;
-    inbound_close(at);
-}
-
-/* Returns the list position of a peer's inbound connection, which holds NULL if there is none. */
-static struct kw_inbound_hint **inbound_find(struct kw_raft_transport *transport, uint64_t id) {
-    struct kw_inbound_hint **at = &transport->hints.inbound;
-    while (*at && (*at)->id != id) at = &(*at)->next;
-    return at;
+static void on_queries(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf KW_UNUSED) {
+    struct kw_hint *hint = KW_CONTAINER_OF(stream->data, struct kw_hint, inbound);
+    if (count > 0) hint->inbound.in_len += (size_t)count;
+    if (count < 0 || !reply_to_queries(&hint->inbound, &hint->transport->options)) disconnect(hint, &hint->inbound);
 }
 
 const char *kw_hints_source(struct kw_raft_transport *transport, uint64_t id) {
-    const struct kw_inbound_hint *inbound = *inbound_find(transport, id);
-    return inbound && inbound->source[0] ? inbound->source : NULL;
+    const struct kw_hint *hint = find(transport, id);
+    return hint && hint->inbound.tcp && hint->source[0] ? hint->source : NULL;
 }
 
 bool kw_hints_has_left(struct kw_raft_transport *transport, uint64_t id) {
-    const struct kw_hints *hints = &transport->hints;
-    bool has_left = false;
-    for (size_t i = 0; i < KW_ARRAY_LEN(hints->pruned); i++) has_left |= hints->pruned[i] == id;
-    for (const struct kw_hint *hint = hints->outbound; hint; hint = hint->next) has_left &= hint->id != id;
-    return has_left && !*inbound_find(transport, id);
+    const struct kw_hint *hint = find(transport, id);
+    return hint && hint->was_member && !hint->address && !hint->inbound.tcp;
 }
 
 void kw_hints_forget_source(struct kw_raft_transport *transport, uint64_t id, const char *ip) {
-    struct kw_inbound_hint *inbound = *inbound_find(transport, id);
-    if (inbound && strcmp(inbound->source, ip) == 0) inbound->source[0] = '\0';
+    struct kw_hint *hint = find(transport, id);
+    if (hint && strcmp(hint->source, ip) == 0) hint->source[0] = '\0';
 }
 
 void kw_hints_accept(struct kw_raft_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp) {
-    struct kw_inbound_hint **at = inbound_find(transport, id);
-    if (*at) inbound_close(at);
-    struct kw_inbound_hint *inbound = kw_calloc(1, sizeof(*inbound));
-    tcp->data = inbound;
-    if (uv_read_start((uv_stream_t *)tcp, on_inbound_alloc, on_inbound_read) != 0) {
-        kw_free(inbound);
-        close_tcp(transport, tcp);
-        return;
-    }
-    *inbound = (struct kw_inbound_hint){.next = transport->hints.inbound, .transport = transport, .id = id, .tcp = tcp};
-    snprintf(inbound->source, sizeof(inbound->source), "%s", ip);
-    transport->hints.inbound = inbound;
+    struct kw_hint *hint = find_or_add(transport, id);
+    disconnect(hint, &hint->inbound);
+    adopt(hint, &hint->inbound, tcp, on_queries);
+    snprintf(hint->source, sizeof(hint->source), "%s", ip);
 }
 
+/* ---- shutdown */
+
 void kw_hints_close(struct kw_raft_transport *transport) {
-    struct kw_hints *hints = &transport->hints;
-    for (struct kw_hint *hint = hints->outbound; hint; hint = hint->next) hint->listed = false;
-    prune(hints);
-    while (hints->inbound) inbound_close(&hints->inbound);
+    for (struct kw_hint *hint = transport->hints; hint; hint = hint->next) {
+        forget_address(hint);
+        disconnect(hint, &hint->inbound);
+        kw_transport_close_handle(transport, (uv_handle_t *)&hint->retry);
+    }
+}
+
+void kw_hints_free(struct kw_raft_transport *transport) {
+    for (struct kw_hint *hint = transport->hints, *next; hint; hint = next) {
+        next = hint->next;
+        kw_free(hint);
+    }
 }

@@ -163,7 +163,7 @@ int kw_raft_node_add(struct kw_raft_node *node, const struct kw_raft_peer *peer,
     int code = change_begin(node, peer->id, done, ctx);
     if (code) return code;
     kw_raft_address_print(&peer->address, address);
-    const struct raft_server *known = kw_raft_node_server(conf, peer->id);
+    const struct raft_server *known = kw_raft_find_server(conf, peer->id);
     /* A spare was left by an addition that was cut off. */
     if (known && known->role == RAFT_SPARE && strcmp(known->address, address) == 0) {
         return reset_on_error(node, assign(node, KW_CHANGE_PROMOTING, RAFT_VOTER));
@@ -178,7 +178,7 @@ int kw_raft_node_remove(struct kw_raft_node *node, uint64_t id, kw_raft_node_don
     const struct raft_configuration *conf = &node->raft.configuration;
     int code = change_begin(node, id, done, ctx);
     if (code) return code;
-    const struct raft_server *server = kw_raft_node_server(conf, id);
+    const struct raft_server *server = kw_raft_find_server(conf, id);
     if (!server) return reset_on_error(node, KW_EINVALID);
     bool voter = server->role == RAFT_VOTER;
     if (voter && kw_raft_node_voters(node) == 1) return reset_on_error(node, KW_EINVALID);

@@ -235,7 +235,6 @@ void kw_raft_node_round_check(struct kw_raft_node *node);
 
 /* role_and_campaigns.c */
 void kw_raft_node_role_poll(struct kw_raft_node *node);
-const struct raft_server *kw_raft_node_server(const struct raft_configuration *conf, uint64_t id);
 unsigned kw_raft_node_voters(const struct kw_raft_node *node);
 
 /* membership_changes.c */

@@ -88,7 +88,7 @@ static void read_requeue(struct kw_raft_node *node, struct kw_reads *reads) {
 enum { ROUND_TIMEOUT_MS = 100 };
 
 static bool is_voter(const struct kw_raft_node *node, uint64_t id) {
-    const struct raft_server *server = kw_raft_node_server(&node->raft.configuration, id);
+    const struct raft_server *server = kw_raft_find_server(&node->raft.configuration, id);
     return server && server->role == RAFT_VOTER;
 }
 

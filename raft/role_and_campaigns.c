@@ -15,13 +15,6 @@
 /* Leaves time to reply to the client that requested the removal. */
 enum { EXIT_DELAY_MS = 200 };
 
-const struct raft_server *kw_raft_node_server(const struct raft_configuration *conf, uint64_t id) {
-    for (unsigned i = 0; i < conf->n; i++) {
-        if (conf->servers[i].id == id) return &conf->servers[i];
-    }
-    return NULL;
-}
-
 unsigned kw_raft_node_voters(const struct kw_raft_node *node) {
     const struct raft_configuration *conf = &node->raft.configuration;
     unsigned count = 0;
@@ -101,7 +94,7 @@ static void handle_removal(struct kw_raft_node *node) {
 
 /* Checks the committed configuration. New members are spares and then voters, so a standby is being removed. */
 static void membership_check(struct kw_raft_node *node) {
-    const struct raft_server *self = kw_raft_node_server(&node->raft.configuration_committed, node->options.id);
+    const struct raft_server *self = kw_raft_find_server(&node->raft.configuration_committed, node->options.id);
     if ((!self && node->seen.was_member) || (self && self->role == RAFT_STANDBY)) handle_removal(node);
     /* Only voters count: a spare that timed out can be added again, and its log then contains its earlier removal. */
     if (self && self->role == RAFT_VOTER) node->seen.was_member = true;
@@ -262,7 +255,7 @@ static void on_second_probe(uv_timer_t *timer) {
 }
 
 void kw_raft_node_keepalive_peer(struct kw_raft_node *node, uint64_t id) {
-    const struct raft_server *server = kw_raft_node_server(&node->raft.configuration, id);
+    const struct raft_server *server = kw_raft_find_server(&node->raft.configuration, id);
     if (node->closing || node->failed || !server) return;
     send_keepalive(node, server);
     uv_timer_start(&node->keepalive_timer, on_second_probe, SECOND_PROBE_MS, 0);

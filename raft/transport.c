@@ -3,8 +3,8 @@
  * link, embedded in a dial or in an incoming connection. It then passes to libraft or to the crash hint
  * (crash_detection.c). Sockets are allocated with raft_malloc, because libraft frees them.
  *
- * `objects` counts the dials, the incoming connections and each socket that the transport owns, until their handles
- * close. Close cancels them all and calls back when the count reaches zero. libraft retries failed connections itself.
+ * `objects` counts the dials, the incoming connections and the handles that are closing.
+ * Close cancels them all and calls back when the count reaches zero. libraft retries failed connections itself.
  */
 #include "raft/transport.h"
 
@@ -83,9 +83,17 @@ enum { TRANSPORT_VERSION = 1, HANDSHAKE_TIMEOUT_MS = 2000, PENDING_MAX = 64 };
 
 void kw_transport_unref(struct kw_raft_transport *transport) {
     KW_ASSERT(transport->objects > 0);
-    if (--transport->objects > 0 || !transport->closing) return;
-    transport->opened = false;
-    transport->on_closed(&transport->raft);
+    if (--transport->objects == 0 && transport->closing) transport->on_closed(&transport->raft);
+}
+
+static void on_handle_closed(uv_handle_t *handle) {
+    kw_transport_unref(handle->data);
+}
+
+void kw_transport_close_handle(struct kw_raft_transport *transport, uv_handle_t *handle) {
+    transport->objects++;
+    handle->data = transport;
+    uv_close(handle, on_handle_closed);
 }
 
 /*
@@ -582,16 +590,10 @@ static void on_connection(uv_stream_t *listener, int status) {
 /* Returns 0 or a libuv error. */
 static int listen_on(struct kw_raft_transport *transport, int fd) {
     KW_ASSERT(transport->listener_count < KW_BIND_MAX);
-    uv_tcp_t *listener = &transport->listeners[transport->listener_count];
-    int err = uv_tcp_init(transport->loop, listener);
-    if (err) {
-        close(fd);
-        return err;
-    }
-    transport->listener_count++;
-    transport->objects++;
+    uv_tcp_t *listener = &transport->listeners[transport->listener_count++];
+    uv_tcp_init(transport->loop, listener);
     listener->data = transport;
-    err = uv_tcp_open(listener, fd);
+    int err = uv_tcp_open(listener, fd);
     if (err) {
         close(fd);
         return err;
@@ -614,13 +616,9 @@ static int listen_open(struct kw_raft_transport *transport) {
     return count < 0 || err ? RAFT_IOERR : 0;
 }
 
-static void on_handle_closed(uv_handle_t *handle) {
-    kw_transport_unref(handle->data);
-}
-
 static void listen_close(struct kw_raft_transport *transport) {
     for (unsigned i = 0; i < transport->listener_count; i++) {
-        uv_close((uv_handle_t *)&transport->listeners[i], on_handle_closed);
+        kw_transport_close_handle(transport, (uv_handle_t *)&transport->listeners[i]);
     }
     for (struct kw_raft_incoming *conn = TAILQ_FIRST(&transport->incoming); conn; conn = TAILQ_NEXT(conn, entry)) {
         link_fail(&conn->link, KW_LINK_CANCELED);
@@ -637,7 +635,6 @@ static int transport_init(struct raft_uv_transport *raft, raft_id id, const char
     }
     transport->self.id = id;
     memcpy(transport->self.address, address, strlen(address) + 1);
-    transport->opened = true;
     return 0;
 }
 
@@ -667,10 +664,8 @@ static void transport_close(struct raft_uv_transport *raft, raft_uv_transport_cl
     KW_ASSERT(!transport->closing);
     transport->closing = true;
     transport->on_closed = on_closed;
-    transport->objects++;
     uv_timer_init(transport->loop, &transport->last);
-    transport->last.data = transport;
-    uv_close((uv_handle_t *)&transport->last, on_handle_closed);
+    kw_transport_close_handle(transport, (uv_handle_t *)&transport->last);
     kw_hints_close(transport);
     for (struct kw_raft_dial *dial = LIST_FIRST(&transport->dials); dial; dial = LIST_NEXT(dial, entry))
         kw_raft_dial_cancel(dial);
@@ -722,6 +717,7 @@ void kw_raft_transport_free(struct kw_raft_transport *transport) {
     explicit_bzero(transport->secret, strlen(transport->secret));
     kw_free(transport->secret);
     kw_free(transport->bind);
+    kw_hints_free(transport);
     kw_free(transport);
 }
 

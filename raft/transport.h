@@ -58,6 +58,9 @@ struct raft_uv_transport *kw_raft_transport_uv(struct kw_raft_transport *transpo
 /* Call this after raft_close has called back, or before raft_init. Accepts NULL. */
 void kw_raft_transport_free(struct kw_raft_transport *transport);
 
+/* Returns the member with this ID, or NULL. */
+const struct raft_server *kw_raft_find_server(const struct raft_configuration *conf, uint64_t id);
+
 /*
  * Replaces the set of peers that have a crash hint connection, skipping this node. Reconnects to a peer whose address
  * changed. Call it after raft_init.

@@ -21,13 +21,6 @@ unsigned kw_raft_dial_level(const struct kw_raft_dial *dial);
 void kw_raft_dial_cancel(struct kw_raft_dial *dial); /* `done` still runs */
 
 /* ---- crash_detection.c */
-struct kw_hints {
-    struct kw_hint *outbound;        /* owned; one per peer */
-    struct kw_inbound_hint *inbound; /* owned; one per peer */
-    uint64_t pruned[16];             /* the last peers that were removed or changed their address; a ring */
-    unsigned pruned_count;
-};
-
 /* Takes ownership of a peer's inbound connection, and closes its previous one. */
 void kw_hints_accept(struct kw_raft_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp);
 /* Returns the source IP address of a peer's open inbound connection, or NULL. Borrowed until the loop runs again. */
@@ -38,6 +31,7 @@ bool kw_hints_has_left(struct kw_raft_transport *transport, uint64_t id);
 void kw_hints_forget_source(struct kw_raft_transport *transport, uint64_t id, const char *ip);
 /* Closes all connections. kw_raft_transport_query_terms() and kw_raft_transport_level() return 0 from then on. */
 void kw_hints_close(struct kw_raft_transport *transport);
+void kw_hints_free(struct kw_raft_transport *transport);
 
 struct kw_raft_transport {
     struct raft_uv_transport raft;
@@ -53,10 +47,10 @@ struct kw_raft_transport {
     TAILQ_HEAD(, kw_raft_incoming) incoming; /* oldest first */
     unsigned pending;                        /* incoming connections that are still authenticating */
     LIST_HEAD(, kw_raft_dial) dials;
-    struct kw_hints hints;
-    uv_timer_t last;  /* defers the close callback even if nothing is open */
-    unsigned objects; /* see transport.c */
-    bool opened, closing;
+    struct kw_hint *hints; /* owned; one per peer */
+    uv_timer_t last;       /* defers the close callback even if nothing is open */
+    unsigned objects;      /* see transport.c */
+    bool closing;
 
     struct kw_raft_transport_stats stats;
     struct kw_log_limit rejection_logs[KW_REASON_COUNT], timeout_log, eviction_log, accept_log;
@@ -64,3 +58,5 @@ struct kw_raft_transport {
 
 /* Releases one reference in `objects`. The last one completes a pending close. */
 void kw_transport_unref(struct kw_raft_transport *transport);
+/* Closes an embedded handle, and holds a reference until libuv has released it. */
+void kw_transport_close_handle(struct kw_raft_transport *transport, uv_handle_t *handle);
