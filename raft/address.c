@@ -31,11 +31,8 @@ static bool host_valid(const char *host, size_t len, bool bracketed) {
 
 /* Parses a decimal number from 1 to `max`. Returns 0 if it is invalid. */
 static size_t number_parse(const char *at, const char *end, size_t max) {
-    for (const char *digit = at; digit < end; digit++) {
-        if (*digit < '0' || *digit > '9') return 0;
-    }
-    size_t number = kw_digits(at, end);
-    return number <= max ? number : 0;
+    uint64_t number;
+    return kw_arg_uint((struct kw_arg){at, (size_t)(end - at)}, max, &number) ? number : 0;
 }
 
 /* Returns the colon that follows the host, or NULL. */

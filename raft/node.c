@@ -609,19 +609,13 @@ static void fill_raft(struct kw_raft_node *node, struct kw_raft_node_stats *out)
     }
 }
 
-static uint64_t count_rejected_peers(const struct kw_raft_node *node) {
-    struct kw_raft_transport_stats stats = {0};
-    kw_raft_transport_stats(node->transport, &stats);
-    return stats.rejected_secret + stats.rejected_protocol + stats.rejected_busy + stats.rejected_cluster;
-}
-
 void kw_raft_node_stats(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
     *out = node->stats;
     out->id = node->options.id;
     out->role = kw_raft_node_role(node);
     out->queue_records = node->records;
     out->queue_bytes = node->bytes;
-    out->rejected_peers = count_rejected_peers(node);
+    out->rejected_peers = kw_raft_transport_stats(node->transport).rejected;
     if (node->closing) return; /* libraft is shutting down */
     out->leader_id = kw_raft_node_leader(node, &out->leader);
     fill_raft(node, out);

@@ -37,25 +37,7 @@ _Static_assert(CHALLENGE_NONCE + KW_HANDSHAKE_NONCE == KW_HANDSHAKE_CHALLENGE, "
 _Static_assert(WELCOME_PROOF + KW_HMAC_SIZE == KW_HANDSHAKE_WELCOME, "the proof ends the welcome");
 _Static_assert((int)KW_HANDSHAKE_PROOF == (int)VERDICT + (int)KW_HMAC_SIZE, "the proof is a verdict and its HMAC");
 
-static enum kw_handshake_step on_hello(struct kw_handshake *shake);
-static enum kw_handshake_step on_challenge(struct kw_handshake *shake);
-static enum kw_handshake_step on_proof(struct kw_handshake *shake);
-static enum kw_handshake_step on_welcome(struct kw_handshake *shake);
-
 enum stage { WAIT_HELLO, WAIT_CHALLENGE, WAIT_PROOF, WAIT_WELCOME, ENDED };
-
-/* The frame that each stage expects: its size, magic and handler. */
-static const struct {
-    size_t size;
-    const unsigned char *magic;
-    enum kw_handshake_step (*handler)(struct kw_handshake *shake);
-} stages[] = {
-    [WAIT_HELLO] = {KW_HANDSHAKE_HELLO, hello_magic, on_hello},
-    [WAIT_CHALLENGE] = {KW_HANDSHAKE_CHALLENGE, reply_magic, on_challenge},
-    [WAIT_PROOF] = {KW_HANDSHAKE_PROOF, NULL, on_proof},
-    [WAIT_WELCOME] = {KW_HANDSHAKE_WELCOME, reply_magic, on_welcome},
-    [ENDED] = {0, NULL, NULL},
-};
 
 const char *kw_handshake_reason_text(enum kw_handshake_reason reason) {
     static const char *const texts[] = {
@@ -234,6 +216,19 @@ static enum kw_handshake_step on_welcome(struct kw_handshake *shake) {
     shake->stage = ENDED;
     return KW_HANDSHAKE_DONE;
 }
+
+/* The frame that each stage expects: its size, magic and handler. */
+static const struct {
+    size_t size;
+    const unsigned char *magic;
+    enum kw_handshake_step (*handler)(struct kw_handshake *shake);
+} stages[] = {
+    [WAIT_HELLO] = {KW_HANDSHAKE_HELLO, hello_magic, on_hello},
+    [WAIT_CHALLENGE] = {KW_HANDSHAKE_CHALLENGE, reply_magic, on_challenge},
+    [WAIT_PROOF] = {KW_HANDSHAKE_PROOF, NULL, on_proof},
+    [WAIT_WELCOME] = {KW_HANDSHAKE_WELCOME, reply_magic, on_welcome},
+    [ENDED] = {0, NULL, NULL},
+};
 
 static void handshake_init(struct kw_handshake *shake, const struct kw_handshake_self *self, enum stage stage,
                            const unsigned char nonce[KW_HANDSHAKE_NONCE]) {

@@ -1,6 +1,6 @@
 /*
  * Implements libraft's transport interface: init, listen, connect and close. During the handshake, a connection is a
- * link, embedded in a dial or in an incoming connection. It then passes to libraft or to the crash hint
+ * link, which is either incoming or embedded in a dial. It then passes to libraft or to the crash hint
  * (crash_detection.c). Sockets are allocated with raft_malloc, because libraft frees them.
  *
  * `objects` counts the dials, the incoming connections and the handles that are closing.
@@ -38,6 +38,7 @@ enum kw_link_outcome {
 };
 
 struct kw_raft_link {
+    TAILQ_ENTRY(kw_raft_link) entry;     /* of an incoming connection */
     struct kw_raft_transport *transport; /* borrowed */
     uv_tcp_t *tcp;                       /* an owned struct kw_filtered; NULL once handed over */
     uv_timer_t deadline;
@@ -52,12 +53,6 @@ struct kw_raft_link {
      * and may free the link.
      */
     void (*done)(struct kw_raft_link *link, uv_tcp_t *tcp);
-};
-
-/* An accepted connection during its handshake. */
-struct kw_raft_incoming {
-    struct kw_raft_link link;
-    TAILQ_ENTRY(kw_raft_incoming) entry;
 };
 
 struct kw_raft_dial {
@@ -171,22 +166,6 @@ static void log_failure(struct kw_raft_link *link) {
     }
 }
 
-static void update_stats(struct kw_raft_link *link) {
-    struct kw_raft_transport_stats *stats = &link->transport->stats;
-    if (link->outcome == KW_LINK_AUTHENTICATED) stats->accepted++;
-    if (link->outcome == KW_LINK_TIMED_OUT || link->outcome == KW_LINK_DISCONNECTED) stats->rejected_protocol++;
-    if (link->outcome == KW_LINK_EVICTED) stats->rejected_busy++;
-    if (link->outcome != KW_LINK_AUTH_FAILED) return;
-    if (link->shake.reason == KW_REASON_SECRET) {
-        stats->rejected_secret++;
-    } else if (link->shake.reason == KW_REASON_CLUSTER || link->shake.reason == KW_REASON_NODE ||
-               link->shake.reason == KW_REASON_INCARNATION) {
-        stats->rejected_cluster++;
-    } else {
-        stats->rejected_protocol++;
-    }
-}
-
 /* Requires a proof, so that an unauthenticated peer cannot make this node exit. */
 static bool is_stale_incarnation(const struct kw_raft_link *link) {
     const struct kw_handshake *shake = &link->shake;
@@ -198,12 +177,14 @@ static bool is_stale_incarnation(const struct kw_raft_link *link) {
 static void link_finish(struct kw_raft_link *link, enum kw_link_outcome outcome) {
     KW_ASSERT(link->outcome == KW_LINK_OPEN && outcome != KW_LINK_OPEN);
     link->outcome = outcome;
+    bool failed = outcome != KW_LINK_AUTHENTICATED && outcome != KW_LINK_CANCELED;
     if (link->accepted) {
         KW_ASSERT(link->transport->pending > 0);
         link->transport->pending--;
-        update_stats(link);
+        link->transport->stats.accepted += outcome == KW_LINK_AUTHENTICATED;
+        link->transport->stats.rejected += failed;
     }
-    if (outcome != KW_LINK_AUTHENTICATED && outcome != KW_LINK_CANCELED) log_failure(link);
+    if (failed) log_failure(link);
     uv_close((uv_handle_t *)&link->deadline, on_link_closed);
     const struct kw_raft_transport *transport = link->transport;
     if (is_stale_incarnation(link) && transport->options.on_stale_incarnation)
@@ -264,26 +245,16 @@ static void on_deadline(uv_timer_t *timer) {
     link_fail(timer->data, KW_LINK_TIMED_OUT);
 }
 
-/* Creates the socket and starts the timeout. Returns 0, or a libuv error that needs no cleanup. */
-static int link_open(struct kw_raft_link *link, struct kw_raft_transport *transport,
-                     void (*done)(struct kw_raft_link *link, uv_tcp_t *tcp)) {
-    memset(link, 0, sizeof(*link));
-    link->transport = transport;
-    link->done = done;
+/* Creates the socket's handle and starts the timeout. */
+static void link_open(struct kw_raft_link *link, struct kw_raft_transport *transport,
+                      void (*done)(struct kw_raft_link *link, uv_tcp_t *tcp)) {
+    *link = (struct kw_raft_link){.transport = transport, .done = done, .open = 2};
     link->tcp = raft_malloc(sizeof(struct kw_filtered));
-    if (!link->tcp) return UV_ENOMEM;
-    int err = uv_tcp_init(transport->loop, link->tcp);
-    if (err) {
-        raft_free(link->tcp);
-        link->tcp = NULL;
-        return err;
-    }
-    link->tcp->data = link;
+    KW_ASSERT(link->tcp);
+    uv_tcp_init(transport->loop, link->tcp);
     uv_timer_init(transport->loop, &link->deadline);
-    link->deadline.data = link;
-    link->open = 2;
+    link->tcp->data = link->deadline.data = link;
     uv_timer_start(&link->deadline, on_deadline, transport->options.handshake_timeout_ms, 0);
-    return 0;
 }
 
 /* Records the peer's address, before a TLS relay hides it. */
@@ -419,18 +390,18 @@ static void on_dial_link_done(struct kw_raft_link *link, uv_tcp_t *tcp) {
     }
 }
 
-/* Starts the handshake on the first socket that connects. */
-static void open_link(struct kw_raft_dial *dial, int fd, bool by_source) {
+/* Starts the handshake on the first socket that connects. `fd` is -1 after a failure. */
+static void attempt_ended(struct kw_raft_dial *dial, int fd, bool by_source) {
     KW_ASSERT(!dial->linked);
-    if (dial->by_source) dial->source[0] = '\0'; /* interrupted, so it may be tried again */
-    stop_connecting(dial);
-    report_reachable(dial);
-    dial->err = link_open(&dial->link, dial->transport, on_dial_link_done);
-    if (dial->err) {
-        close(fd);
+    if (fd < 0) {
         attempt_failed(dial);
         return;
     }
+    if (dial->by_source) dial->source[0] = '\0'; /* interrupted, so it may be tried again */
+    stop_connecting(dial);
+    report_reachable(dial);
+    link_open(&dial->link, dial->transport, on_dial_link_done);
+    dial->err = 0;
     dial->linked = true;
     dial->linked_by_source = by_source;
     if (uv_tcp_open(dial->link.tcp, fd) == 0) {
@@ -445,21 +416,13 @@ static void on_name_connected(void *ctx, int fd, int err) {
     struct kw_raft_dial *dial = ctx;
     dial->by_name = NULL;
     dial->err = err;
-    if (fd >= 0) {
-        open_link(dial, fd, false);
-    } else {
-        attempt_failed(dial);
-    }
+    attempt_ended(dial, fd, false);
 }
 
 static void on_source_connected(void *ctx, int fd, int err KW_UNUSED) {
     struct kw_raft_dial *dial = ctx;
     dial->by_source = NULL;
-    if (fd >= 0) {
-        open_link(dial, fd, true);
-    } else {
-        attempt_failed(dial);
-    }
+    attempt_ended(dial, fd, true);
 }
 
 static struct kw_dial *connect_to(struct kw_raft_dial *dial, const char *host, struct kw_dial_history *history,
@@ -545,46 +508,44 @@ void kw_raft_dial_cancel(struct kw_raft_dial *dial) {
 enum { BACKLOG = 511 };
 
 static void on_incoming_done(struct kw_raft_link *link, uv_tcp_t *tcp) {
-    struct kw_raft_incoming *conn = KW_CONTAINER_OF(link, struct kw_raft_incoming, link);
     struct kw_raft_transport *transport = link->transport;
     struct kw_handshake *shake = &link->shake;
-    TAILQ_REMOVE(&transport->incoming, conn, entry);
+    TAILQ_REMOVE(&transport->incoming, link, entry);
     if (tcp && shake->purpose == KW_PURPOSE_HINT) {
         kw_hints_accept(transport, shake->peer_id, link->ip, tcp);
     } else if (tcp) {
         transport->on_accept(&transport->raft, shake->peer_id, shake->peer_address, (uv_stream_t *)tcp);
         kw_filter_watch(KW_CONTAINER_OF(tcp, struct kw_filtered, tcp), shake->peer_id, &transport->stats.unchecked);
     }
-    kw_free(conn);
+    kw_free(link);
     kw_transport_unref(transport);
 }
 
 static void drop_oldest(struct kw_raft_transport *transport) {
-    struct kw_raft_incoming *conn = TAILQ_FIRST(&transport->incoming);
-    while (conn && conn->link.outcome != KW_LINK_OPEN) conn = TAILQ_NEXT(conn, entry);
-    if (conn) link_fail(&conn->link, KW_LINK_EVICTED);
+    struct kw_raft_link *link = TAILQ_FIRST(&transport->incoming);
+    while (link && link->outcome != KW_LINK_OPEN) link = TAILQ_NEXT(link, entry);
+    if (link) link_fail(link, KW_LINK_EVICTED);
 }
 
 static void on_connection(uv_stream_t *listener, int status) {
     struct kw_raft_transport *transport = listener->data;
-    struct kw_raft_incoming *conn = kw_calloc(1, sizeof(*conn));
-    if (status == 0) status = link_open(&conn->link, transport, on_incoming_done);
     if (status != 0) {
         kw_log_limited(&transport->accept_log, KW_LOG_WARNING,
                        "metadata transport: Cannot accept a connection: %s. If the process is out of file descriptors, "
                        "raise the limit (ulimit -n, LimitNOFILE=).",
                        uv_strerror(status));
-        kw_free(conn);
         return;
     }
+    struct kw_raft_link *link = kw_malloc(sizeof(*link));
+    link_open(link, transport, on_incoming_done);
     transport->objects++;
-    TAILQ_INSERT_TAIL(&transport->incoming, conn, entry);
-    if (uv_accept(listener, (uv_stream_t *)conn->link.tcp) != 0) {
-        link_fail(&conn->link, KW_LINK_CANCELED);
+    TAILQ_INSERT_TAIL(&transport->incoming, link, entry);
+    if (uv_accept(listener, (uv_stream_t *)link->tcp) != 0) {
+        link_fail(link, KW_LINK_CANCELED);
         return;
     }
     if (transport->pending >= transport->options.pending_max) drop_oldest(transport);
-    link_accept(&conn->link);
+    link_accept(link);
 }
 
 /* Returns 0 or a libuv error. */
@@ -602,12 +563,14 @@ static int listen_on(struct kw_raft_transport *transport, int fd) {
 }
 
 /* Listens on the `bind` addresses. Returns 0, or RAFT_IOERR and sets errmsg. */
-static int listen_open(struct kw_raft_transport *transport) {
+static int transport_listen(struct raft_uv_transport *raft, raft_uv_accept_cb on_accept) {
+    struct kw_raft_transport *transport = raft->impl;
+    transport->on_accept = on_accept;
     int fds[KW_BIND_MAX];
     char *why = transport->raft.errmsg;
     size_t why_size = sizeof(transport->raft.errmsg);
     int err = 0;
-    int count = kw_bind_open(fds, transport->bind, transport->options.raft_port, BACKLOG, why, why_size);
+    int count = kw_bind_open(fds, transport->options.bind, transport->options.raft_port, BACKLOG, why, why_size);
     for (int i = 0; i < count; i++) {
         int rc = listen_on(transport, fds[i]);
         if (rc) err = rc;
@@ -620,8 +583,8 @@ static void listen_close(struct kw_raft_transport *transport) {
     for (unsigned i = 0; i < transport->listener_count; i++) {
         kw_transport_close_handle(transport, (uv_handle_t *)&transport->listeners[i]);
     }
-    for (struct kw_raft_incoming *conn = TAILQ_FIRST(&transport->incoming); conn; conn = TAILQ_NEXT(conn, entry)) {
-        link_fail(&conn->link, KW_LINK_CANCELED);
+    for (struct kw_raft_link *link = TAILQ_FIRST(&transport->incoming); link; link = TAILQ_NEXT(link, entry)) {
+        link_fail(link, KW_LINK_CANCELED);
     }
 }
 
@@ -636,12 +599,6 @@ static int transport_init(struct raft_uv_transport *raft, raft_id id, const char
     transport->self.id = id;
     memcpy(transport->self.address, address, strlen(address) + 1);
     return 0;
-}
-
-static int transport_listen(struct raft_uv_transport *raft, raft_uv_accept_cb on_accept) {
-    struct kw_raft_transport *transport = raft->impl;
-    transport->on_accept = on_accept;
-    return listen_open(transport);
 }
 
 static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled) {
@@ -682,9 +639,7 @@ int kw_raft_transport_new(struct kw_raft_transport **out, uv_loop_t *loop,
     struct kw_raft_transport *transport = kw_calloc(1, sizeof(*transport));
     transport->loop = loop;
     transport->options = *options;
-    transport->options.bind = transport->bind = kw_strdup(options->bind);
-    transport->options.secret = transport->secret = kw_strdup(options->secret);
-    transport->self.secret = transport->secret;
+    transport->self.secret = options->secret;
     transport->self.secret_len = secret_len;
     transport->self.alternate_secret = options->alternate_secret;
     transport->options.cluster = memcpy(transport->self.cluster, options->cluster, cluster_len + 1);
@@ -714,13 +669,10 @@ struct raft_uv_transport *kw_raft_transport_uv(struct kw_raft_transport *transpo
 void kw_raft_transport_free(struct kw_raft_transport *transport) {
     if (!transport) return;
     KW_ASSERT(transport->objects == 0);
-    explicit_bzero(transport->secret, strlen(transport->secret));
-    kw_free(transport->secret);
-    kw_free(transport->bind);
     kw_hints_free(transport);
     kw_free(transport);
 }
 
-void kw_raft_transport_stats(const struct kw_raft_transport *transport, struct kw_raft_transport_stats *out) {
-    *out = transport->stats;
+struct kw_raft_transport_stats kw_raft_transport_stats(const struct kw_raft_transport *transport) {
+    return transport->stats;
 }

@@ -22,9 +22,9 @@ struct kw_raft_transport;
 enum { KW_RAFT_SECRET_MIN = 8 }; /* bytes */
 
 struct kw_raft_transport_options {
-    const char *bind; /* space-separated listen addresses, or "*"; copied */
+    const char *bind; /* space-separated listen addresses, or "*"; borrowed */
     unsigned raft_port;
-    const char *secret;            /* copied; "" is allowed for loopback addresses only (the caller checks) */
+    const char *secret;            /* borrowed; "" is allowed for loopback addresses only (the caller checks) */
     const char *alternate_secret;  /* borrowed; see handshake.h */
     const char *cluster;           /* 1 to 64 bytes; must match the peer's; copied */
     unsigned level;                /* the highest format level that this node supports */
@@ -79,10 +79,7 @@ unsigned kw_raft_transport_level(const struct kw_raft_transport *transport, uint
 /* Counters of inbound connections, for INFO. */
 struct kw_raft_transport_stats {
     uint64_t accepted;
-    uint64_t rejected_secret;
-    uint64_t rejected_protocol; /* bad protocol or version, or closed or timed out before authenticating */
-    uint64_t rejected_busy;     /* evicted by `pending_max` */
-    uint64_t rejected_cluster;  /* wrong cluster, node ID or incarnation */
-    uint64_t unchecked;         /* accepted, but not filtered because libraft reads differently */
+    uint64_t rejected;  /* failed the handshake, or closed, timed out or was evicted during it */
+    uint64_t unchecked; /* accepted, but not filtered because libraft reads differently */
 };
-void kw_raft_transport_stats(const struct kw_raft_transport *transport, struct kw_raft_transport_stats *out);
+struct kw_raft_transport_stats kw_raft_transport_stats(const struct kw_raft_transport *transport);

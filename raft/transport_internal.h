@@ -2,11 +2,9 @@
 #pragma once
 
 #include <sys/queue.h>
-#include <uv.h>
 
 #include "base/log.h"
 #include "base/net/bind.h"
-#include "raft/handshake.h"
 #include "raft/transport.h"
 
 /*
@@ -37,15 +35,14 @@ struct kw_raft_transport {
     struct raft_uv_transport raft;
     uv_loop_t *loop; /* borrowed */
     struct kw_handshake_self self;
-    char *bind, *secret; /* owned */
     struct kw_raft_transport_options options;
 
     raft_uv_accept_cb on_accept;
     raft_uv_transport_close_cb on_closed;
     uv_tcp_t listeners[KW_BIND_MAX];
     unsigned listener_count;
-    TAILQ_HEAD(, kw_raft_incoming) incoming; /* oldest first */
-    unsigned pending;                        /* incoming connections that are still authenticating */
+    TAILQ_HEAD(, kw_raft_link) incoming; /* oldest first */
+    unsigned pending;                    /* incoming connections that are still authenticating */
     LIST_HEAD(, kw_raft_dial) dials;
     struct kw_hint *hints; /* owned; one per peer */
     uv_timer_t last;       /* defers the close callback even if nothing is open */

@@ -221,9 +221,7 @@ static int attempt_run(struct attempt *attempt, struct node *from, uint64_t id, 
 }
 
 static struct kw_raft_transport_stats stats_of(const struct node *node) {
-    struct kw_raft_transport_stats stats;
-    kw_raft_transport_stats(node->transport, &stats);
-    return stats;
+    return kw_raft_transport_stats(node->transport);
 }
 
 /* Sends `count` bytes and asserts that they arrive intact. */
@@ -465,7 +463,7 @@ static void test_rejects_changed_incarnation(void **state) {
     assert_int_equal(b.ups[1], 0);
     assert_int_equal(a.accepted_count, 0);
     assert_int_equal(b.incarnations[1], 1001);
-    assert_int_equal(stats_of(&b).rejected_cluster, 1);
+    assert_int_equal(stats_of(&b).rejected, 1);
     node_close(&a);
     node_close(&b);
     finish();
@@ -487,10 +485,7 @@ static void test_rejects_misconfigured_peers(void **state) {
         assert_int_equal(attempt_run(&attempt, &wrong, i == 2 ? 3 : 2, b.address), RAFT_NOCONNECTION);
         node_close(&wrong);
     }
-    struct kw_raft_transport_stats stats = stats_of(&b);
-    assert_int_equal(stats.rejected_secret, 1);
-    assert_int_equal(stats.rejected_cluster, 3);
-    assert_int_equal(stats.rejected_protocol, 0);
+    assert_int_equal(stats_of(&b).rejected, 4);
     assert_int_equal(b.accepted_count, 0);
 
     struct node a;
@@ -566,17 +561,17 @@ static void test_drops_unauthenticated_clients(void **state) {
     garbage = raw_connect(b.port);
     assert_true(raw_send(garbage, "*1\r\n$4\r\nPING\r\n", 14));
     UNTIL(raw_is_closed(garbage));
-    assert_int_equal(stats_of(&b).rejected_protocol, 1);
+    assert_int_equal(stats_of(&b).rejected, 1);
 
     int guess = raw_connect(b.port);
     assert_true(raw_send(guess, hello, sizeof(hello)) && raw_send(guess, proof, sizeof(proof)));
     UNTIL(raw_is_closed(guess));
-    assert_int_equal(stats_of(&b).rejected_secret, 1);
+    assert_int_equal(stats_of(&b).rejected, 2);
 
     int quitter = raw_connect(b.port);
     assert_true(raw_send(quitter, hello, 20));
     close(quitter);
-    UNTIL(stats_of(&b).rejected_protocol == 2);
+    UNTIL(stats_of(&b).rejected == 3);
 
     int mute = raw_connect(b.port), half = raw_connect(b.port), hanging = raw_connect(b.port),
         dripping = raw_connect(b.port);
@@ -584,7 +579,7 @@ static void test_drops_unauthenticated_clients(void **state) {
     assert_true(raw_send(half, hello, sizeof(hello) - 1));
     assert_true(raw_send(hanging, hello, sizeof(hello)));
     size_t dripped = 0;
-    while (stats_of(&b).rejected_protocol < 6) {
+    while (stats_of(&b).rejected < 7) {
         assert_true(uv_now(&loop) - start_ms < WAIT_MS);
         if (dripped < sizeof(hello) - 1) (void)raw_send(dripping, hello + dripped++, 1);
         pass_bytes(&attempt.end, &b.accepted[0], 10);
@@ -595,7 +590,7 @@ static void test_drops_unauthenticated_clients(void **state) {
 
     assert_int_equal(attempt_run(&late, &a, 2, b.address), 0);
     assert_int_equal(stats_of(&b).accepted, 2);
-    assert_int_equal(stats_of(&b).rejected_busy, 0);
+    assert_int_equal(stats_of(&b).rejected, 7);
     assert_false(attempt.end.eof);
     close(garbage), close(guess), close(mute), close(half), close(hanging), close(dripping);
     end_close(&attempt.end);
@@ -630,8 +625,7 @@ static void test_cuts_off_flood(void **state) {
         assert_true(sent < gigabyte / 64);
         close(fd);
     }
-    assert_int_equal(stats_of(&b).rejected_protocol, 1);
-    assert_int_equal(stats_of(&b).rejected_secret, 1);
+    assert_int_equal(stats_of(&b).rejected, 2);
     assert_int_equal(attempt_run(&attempt, &a, 2, b.address), 0);
     end_close(&attempt.end);
     kw_free(piece);
@@ -676,7 +670,7 @@ static void test_survives_many_idle_clients(void **state) {
         uv_run(&loop, UV_RUN_NOWAIT); /* newer libuv accepts one connection per iteration; keep the backlog short */
         if (i % 100 == 99) pass_bytes(&attempt.end, &b.accepted[0], 100);
     }
-    UNTIL(stats_of(&b).rejected_busy == IDLE_CLIENTS - 64);
+    UNTIL(stats_of(&b).rejected == IDLE_CLIENTS - 64);
     assert_int_equal(open_files(), files + IDLE_CLIENTS + 64);
     assert_int_equal(attempt_run(&late, &a, 2, b.address), 0);
     UNTIL(b.accepted_count == 2);
@@ -762,7 +756,7 @@ static void test_ignores_unauthenticated_rejection(void **state) {
     UNTIL(raw_is_closed(fd));
     close(fd);
     assert_int_equal(b.disowned, 0);
-    assert_int_equal(stats_of(&b).rejected_secret, 1);
+    assert_int_equal(stats_of(&b).rejected, 1);
 
     int listener = mute_listener(&port);
     snprintf(address, sizeof(address), "127.0.0.1:1:%u", port);
@@ -817,7 +811,7 @@ static void test_closing_cancels(void **state) {
         int idle_fd = raw_connect(b.port);
         assert_int_equal(attempt_start(&attempts[0], &a, 2, mute), 0);
         assert_int_equal(attempt_start(&attempts[1], &b, 2, mute), 0);
-        UNTIL(stats_of(&b).rejected_protocol == 0);
+        UNTIL(stats_of(&b).rejected == 0);
         assert_int_equal(attempt_start(&attempts[2], &a, 2, b.address), 0);
         assert_int_equal(attempt_start(&attempts[3], &a, 2, name), 0);
         for (int i = 0; i < iterations; i++) uv_run(&loop, UV_RUN_NOWAIT);
@@ -943,7 +937,7 @@ static void test_detects_killed_peer_immediately(void **state) {
     UNTIL(local->ups[3] == 1);
     assert_int_equal(local->downs[3], 0);
     assert_int_equal(local->ups[1], 0); /* never dials itself */
-    assert_int_equal(stats_of(local).rejected_cluster, 0);
+    assert_int_equal(stats_of(local).rejected, 0);
 
     kw_raft_transport_peers(local->transport, &conf); /* idempotent */
     peers_of(&conf, nodes, 2);
@@ -1151,8 +1145,7 @@ static void test_carries_libraft_cluster(void **state) {
     apply_one(servers, leader, 2, LARGE); /* spans many reads */
     apply_one(servers, leader, 3, 8);
     for (int i = 0; i < 3; i++) {
-        struct kw_raft_transport_stats stats;
-        kw_raft_transport_stats(servers[i].transport, &stats);
+        struct kw_raft_transport_stats stats = kw_raft_transport_stats(servers[i].transport);
         assert_true(stats.accepted >= 1);
         assert_int_equal(stats.unchecked, 0); /* the filter saw every connection */
         assert_int_equal(servers[i].bytes, 8 + LARGE + 8);
