@@ -14,7 +14,7 @@
 
 static void on_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
     struct kw_batch *batch = ctx;
-    if (batch && nth < batch->count)
+    if (batch && nth < batch->waiters.count)
         memcpy(kw_batch_result(batch, nth), result, batch->node->options.machine->result_size);
 }
 
@@ -75,13 +75,12 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
 struct release {
     uv_work_t work;
     struct kw_raft_node *node;
-    void (*free_image)(void *image);
     void *image;
 };
 
 static void release_run(uv_work_t *work) {
     const struct release *release = KW_CONTAINER_OF(work, struct release, work);
-    release->free_image(release->image);
+    release->node->options.machine->free_image(release->image);
 }
 
 static void release_done(uv_work_t *work, int status KW_UNUSED) {
@@ -97,7 +96,6 @@ static void release_done(uv_work_t *work, int status KW_UNUSED) {
 static void release_image(struct kw_raft_node *node) {
     struct release *release = kw_calloc(1, sizeof(*release));
     release->node = node;
-    release->free_image = node->options.machine->free_image;
     release->image = node->image;
     node->image = NULL;
     node->handles++;

@@ -217,12 +217,8 @@ static void finish_iteration(struct kw_raft_node *node) {
     uv_idle_stop(&node->idle);
     kw_raft_node_role_poll(node);
     notify_applied(node);
-    if (!node->closing && !kw_raft_node_is_leader(node)) {
-        kw_raft_node_submit_fail(node, KW_ENOTLEADER);
-        kw_raft_node_read_fail(node, KW_ENOTLEADER);
-    }
-    kw_raft_node_submit_flush(node);
-    kw_raft_node_read_flush(node);
+    if (!node->closing && !kw_raft_node_is_leader(node)) kw_raft_node_requests_fail(node, KW_ENOTLEADER);
+    kw_raft_node_requests_flush(node);
     notify_fatal(node);
 }
 
@@ -268,13 +264,6 @@ static void on_second(uv_timer_t *timer) {
     kw_raft_node_keepalive_all(node);
 }
 
-static void loop_start(struct kw_raft_node *node) {
-    uv_loop_configure(node->loop, UV_METRICS_IDLE_TIME);
-    uv_prepare_start(&node->prepare, on_prepare);
-    uv_check_start(&node->check, on_check);
-    uv_timer_start(&node->periodic_timer, on_second, SECOND_MS, SECOND_MS);
-}
-
 void kw_raft_node_loop_stats_reset(struct kw_raft_node *node) {
     node->stats.longest_iteration_us = node->stats.longest_iteration_cpu_us = 0;
 }
@@ -283,10 +272,6 @@ void kw_raft_node_loop_stats_reset(struct kw_raft_node *node) {
 
 static void options_copy(struct kw_raft_node_options *out, const struct kw_raft_node_options *in) {
     *out = *in;
-    out->bind = kw_strdup(in->bind);
-    out->dir = kw_strdup(in->dir);
-    out->secret = kw_strdup(in->secret ? in->secret : "");
-    out->cluster = kw_strdup(in->cluster);
     out->peers = NULL;
     if (!out->heartbeat_ms) out->heartbeat_ms = HEARTBEAT_MS;
     if (!out->election_ms) out->election_ms = ELECTION_MS;
@@ -296,23 +281,15 @@ static void options_copy(struct kw_raft_node_options *out, const struct kw_raft_
     if (!out->queue_bytes_max) out->queue_bytes_max = QUEUE_BYTES_MAX;
 }
 
-static void options_deinit(struct kw_raft_node_options *options) {
-    kw_free((void *)(uintptr_t)options->bind);
-    kw_free((void *)(uintptr_t)options->dir);
-    kw_free((void *)(uintptr_t)options->secret);
-    kw_free((void *)(uintptr_t)options->cluster);
-}
-
 /* Frees everything that does not need the loop. Accepts a partially initialized node. */
 static void node_free(struct kw_raft_node *node) {
     KW_ASSERT(!node->raft_up && !node->handles_up && node->handles == 0);
     if (node->uv_up) raft_uv_close(node->io);
-    if (node->guard) kw_guard_free(node->guard);
+    kw_guard_free(node->guard);
     kw_raft_transport_free(node->transport);
     kw_disk_close(node->disk);
     if (node->image) node->options.machine->free_image(node->image);
     node->options.machine->destroy(node->state);
-    options_deinit(&node->options);
     kw_free(node);
 }
 
@@ -320,7 +297,7 @@ static int transport_open(struct kw_raft_node *node, char *why, size_t why_size)
     struct kw_raft_transport_options options = {
         .bind = node->options.bind,
         .raft_port = node->options.address.raft_port,
-        .secret = node->options.secret,
+        .secret = node->options.secret ? node->options.secret : "",
         .alternate_secret = node->options.alternate_secret,
         .cluster = node->options.cluster,
         .level = node->options.machine->supported_level(),
@@ -345,11 +322,9 @@ static int transport_open(struct kw_raft_node *node, char *why, size_t why_size)
 static int raft_error(struct kw_raft_node *node, const char *what, int code, char *why, size_t why_size) {
     const char *detail = node->raft_up ? raft_errmsg(&node->raft) : node->io->errmsg;
     if (!detail[0]) detail = kw_raft_transport_uv(node->transport)->errmsg;
-    if (node->failed)
-        snprintf(why, why_size, "%s", node->fatal.text);
-    else
-        snprintf(why, why_size, "%s: %s%s%s.", what, raft_strerror(code), detail[0] ? ": " : "", detail);
-    return node->failed ? KW_EPROTOCOL : KW_EIO;
+    if (node->failed) return kw_error_explain(KW_EPROTOCOL, why, why_size, "%s", node->fatal.text);
+    return kw_error_explain(KW_EIO, why, why_size, "%s: %s%s%s.", what, raft_strerror(code), detail[0] ? ": " : "",
+                            detail);
 }
 
 /* Initializes libraft's I/O backend and wraps it with the guard. */
@@ -485,8 +460,7 @@ void kw_raft_node_close(struct kw_raft_node *node, void (*closed)(void *ctx), vo
     node->closing = true;
     node->closed = closed;
     node->closed_ctx = ctx;
-    kw_raft_node_submit_fail(node, KW_ECLOSED);
-    kw_raft_node_read_fail(node, KW_ECLOSED);
+    kw_raft_node_requests_fail(node, KW_ECLOSED);
     handles_close(node);
     raft_close(&node->raft, on_raft_closed); /* completes in-flight requests */
 }
@@ -510,13 +484,14 @@ static void abort_start(struct kw_raft_node *node) {
 static int start(struct kw_raft_node *node, char *why, size_t why_size) {
     handles_open(node);
     /* libuv runs the most recently started handle first, so starting these now makes libraft's run before them. */
-    loop_start(node);
+    uv_prepare_start(&node->prepare, on_prepare);
+    uv_check_start(&node->check, on_check);
+    uv_timer_start(&node->periodic_timer, on_second, SECOND_MS, SECOND_MS);
+    uv_loop_configure(node->loop, UV_METRICS_IDLE_TIME);
     int code = raft_start(&node->raft);
     if (code) return raft_error(node, "Cannot start Raft", code, why, why_size);
-    if (kw_disk_watch(node->disk, node->options.disk_timeout_ms)) {
-        snprintf(why, why_size, "Cannot start the disk watchdog thread.");
-        return KW_EIO;
-    }
+    if (kw_disk_watch(node->disk, node->options.disk_timeout_ms))
+        return kw_error_explain(KW_EIO, why, why_size, "Cannot start the disk watchdog thread.");
     kw_raft_node_space_check(node);
     return 0;
 }
@@ -574,12 +549,6 @@ void *kw_raft_node_state(const struct kw_raft_node *node) {
     return node->state;
 }
 
-static uint64_t match_of(struct raft *raft, uint64_t id) {
-    raft_index match = 0;
-    if (raft->state != RAFT_LEADER || raft_match_index(raft, id, &match) != 0) return 0;
-    return match;
-}
-
 static void fill_members(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
     const struct raft_configuration *conf = &node->raft.configuration;
     char why[128];
@@ -591,21 +560,11 @@ static void fill_members(struct kw_raft_node *node, struct kw_raft_node_stats *o
         }
         member->peer.id = server->id;
         member->voter = server->role == RAFT_VOTER;
-        member->match_index = match_of(&node->raft, server->id);
+        raft_index match = 0;
+        if (node->raft.state == RAFT_LEADER && raft_match_index(&node->raft, server->id, &match) == 0)
+            member->match_index = match;
         member->level = kw_raft_node_level_of(node, server->id);
         out->member_count++;
-    }
-}
-
-static void fill_raft(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
-    struct raft *raft = &node->raft;
-    out->term = raft_current_term(raft);
-    out->commit_index = raft_commit_index(raft);
-    out->applied_index = raft_last_applied(raft);
-    out->last_index = raft_last_index(raft);
-    out->snapshot_index = raft->trail.snapshot.index;
-    for (unsigned rule = 0; rule < KW_ARRAY_LEN(out->guard); rule++) {
-        out->guard[rule] = kw_guard_count(node->guard, rule);
     }
 }
 
@@ -618,6 +577,14 @@ void kw_raft_node_stats(struct kw_raft_node *node, struct kw_raft_node_stats *ou
     out->rejected_peers = kw_raft_transport_stats(node->transport).rejected;
     if (node->closing) return; /* libraft is shutting down */
     out->leader_id = kw_raft_node_leader(node, &out->leader);
-    fill_raft(node, out);
+    struct raft *raft = &node->raft;
+    out->term = raft_current_term(raft);
+    out->commit_index = raft_commit_index(raft);
+    out->applied_index = raft_last_applied(raft);
+    out->last_index = raft_last_index(raft);
+    out->snapshot_index = raft->trail.snapshot.index;
+    for (unsigned rule = 0; rule < KW_ARRAY_LEN(out->guard); rule++) {
+        out->guard[rule] = kw_guard_count(node->guard, rule);
+    }
     fill_members(node, out);
 }

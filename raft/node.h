@@ -34,9 +34,8 @@ struct kw_raft_node_options {
     const char *secret;
     const char *alternate_secret; /* borrowed; see handshake.h */
     const char *cluster;          /* name */
-    const struct kw_raft_peer
-        /* initial members, including this node; used only to bootstrap. If empty, the node waits to be added */
-        *peers;
+    /* The initial members, including this node; used only to bootstrap. If empty, the node waits to be added. */
+    const struct kw_raft_peer *peers;
     unsigned peer_count;
     bool join;                 /* join a running cluster; never bootstrap */
     unsigned heartbeat_ms;     /* default 50 */
@@ -61,9 +60,9 @@ struct kw_raft_node_options {
 };
 
 /*
- * Opens and validates the data directory (disk.h), and starts libraft and the transport. Copies the options. Returns 0,
- * an error of kw_disk_open, or KW_EIO if it cannot listen or start libraft; `why` then has the problem and the fix.
- * After a late failure, it runs the loop until all handles are closed.
+ * Opens and validates the data directory (disk.h), and starts libraft and the transport. Copies the options, but
+ * borrows their strings. Returns 0, an error of kw_disk_open, or KW_EIO if it cannot listen or start libraft; `why`
+ * then has the problem and the fix. After a late failure, it runs the loop until all handles are closed.
  */
 int kw_raft_node_new(struct kw_raft_node **out, uv_loop_t *loop, const struct kw_raft_node_options *options, char *why,
                      size_t why_size);

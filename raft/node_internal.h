@@ -27,18 +27,13 @@ enum {
     KW_RAFT_NODE_EXIT_DISK = 70,            /* exit code after a disk failure */
 };
 
-/* Reads that are confirmed together. */
-struct kw_reads {
-    struct kw_read {
-        kw_raft_node_done *done;
+/* The callers of reads that are confirmed together, or of the records of one entry. */
+struct kw_waiters {
+    struct kw_waiter {
+        kw_raft_node_done *done; /* may be NULL */
         void *ctx;
     } * list; /* owned */
     size_t count, cap;
-};
-
-struct kw_batch_waiter {
-    kw_raft_node_done *done; /* may be NULL */
-    void *ctx;
 };
 
 /* The records of one log entry. Batches are filled at the tail of the queue and sent from its head. */
@@ -48,12 +43,11 @@ struct kw_batch {
     struct raft_apply apply; /* apply.index is 0 until sent */
     struct kw_str entry;     /* empty once sent */
     size_t bytes;            /* counted against the queue limit */
-    unsigned count, cap;
-    struct kw_batch_waiter *waiters; /* owned */
-    char *results;                   /* owned; parallel to `waiters` */
-    struct kw_reads reads;           /* confirmed by this entry */
-    uint64_t term;                   /* in which it was sent */
-    uint64_t start_us;               /* when the first record was added */
+    struct kw_waiters waiters;
+    char *results;           /* owned; parallel to `waiters` */
+    struct kw_waiters reads; /* confirmed by this entry */
+    uint64_t term;           /* in which it was sent */
+    uint64_t start_us;       /* when the first record was added */
 };
 
 TAILQ_HEAD(kw_batch_list, kw_batch);
@@ -65,7 +59,7 @@ struct kw_round {
     uint64_t acks[KW_RAFT_PEERS_MAX]; /* IDs of the peers that confirmed */
     unsigned ack_count;
     uint64_t start_ms;
-    struct kw_reads reads;
+    struct kw_waiters reads;
 };
 
 /* The crash hint being handled. */
@@ -73,10 +67,10 @@ struct kw_raft_node_hint {
     uv_timer_t timer;
     uint64_t leader, term; /* the crashed leader (0 if none) and the term at that time */
     unsigned tries;
-    bool yielded;           /* already waited for the candidate that got this node's vote */
-    bool due;               /* act after the next poll */
-    uint64_t last, last_ms; /* leader and time of the previous hint */
-    uint64_t elections;     /* elections started; for tests */
+    bool yielded;       /* already waited for the candidate that got this node's vote */
+    bool due;           /* act after the next poll */
+    uint64_t start_ms;  /* when the hint arrived */
+    uint64_t elections; /* elections started; for tests */
 };
 
 enum kw_change_step {
@@ -105,8 +99,8 @@ struct kw_change {
 
 /* Linearizable reads. */
 struct kw_read_queue {
-    struct kw_reads waiting; /* not yet assigned to a round, barrier or entry */
-    uint64_t open;           /* waiting or in flight */
+    struct kw_waiters waiting; /* not yet assigned to a round, barrier or entry */
+    uint64_t open;             /* waiting or in flight */
     unsigned barriers_open;
     struct kw_round rounds[KW_RAFT_NODE_ROUNDS_MAX]; /* oldest first */
     unsigned round_count;
@@ -139,7 +133,7 @@ struct kw_fatal_error {
 };
 
 struct kw_raft_node {
-    struct kw_raft_node_options options; /* strings are owned; `peers` is not kept */
+    struct kw_raft_node_options options; /* `peers` is not kept */
     uv_loop_t *loop;
 
     struct raft raft;
@@ -220,13 +214,11 @@ void kw_raft_node_fsm_init(struct kw_raft_node *node);
 bool kw_raft_node_is_leader(const struct kw_raft_node *node);
 /* Returns true during a leadership transfer, when libraft accepts no entries. */
 bool kw_raft_node_is_transferring(const struct kw_raft_node *node);
-void kw_raft_node_submit_flush(struct kw_raft_node *node);
-/* Fails all unsent records with `code`. */
-void kw_raft_node_submit_fail(struct kw_raft_node *node, int code);
+void kw_raft_node_requests_flush(struct kw_raft_node *node);
+/* Fails all unsent records and waiting reads with `code`. */
+void kw_raft_node_requests_fail(struct kw_raft_node *node, int code);
 /* Returns the in-flight batch with this log index, or NULL. */
 struct kw_batch *kw_raft_node_batch_at(const struct kw_raft_node *node, uint64_t index);
-void kw_raft_node_read_flush(struct kw_raft_node *node);
-void kw_raft_node_read_fail(struct kw_raft_node *node, int code);
 void kw_raft_node_round_on_reply(void *ctx, uint64_t id, uint64_t number, uint64_t term);
 /* Requeues the reads of all rounds, after a connection opened or closed. */
 void kw_raft_node_round_retry(struct kw_raft_node *node);

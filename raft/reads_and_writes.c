@@ -23,6 +23,11 @@ bool kw_raft_node_is_transferring(const struct kw_raft_node *node) {
     return node->raft.state == RAFT_LEADER && node->raft.leader_state.transferee != 0;
 }
 
+static int reject(struct kw_raft_node *node, int code) {
+    node->stats.rejected++;
+    return code;
+}
+
 /* Translates libraft's error for a rejected submission. Returns 0 to retry in the next iteration. */
 static int submit_error(struct kw_raft_node *node, int code) {
     KW_ASSERT(code != 0);
@@ -37,40 +42,32 @@ static int submit_error(struct kw_raft_node *node, int code) {
     return KW_ELIMIT;
 }
 
-/* ---- lists of reads */
+/* ---- lists of callers */
 
-static void reads_add(struct kw_reads *reads, kw_raft_node_done *done, void *ctx) {
-    if (reads->count == reads->cap) {
-        reads->cap = reads->cap ? reads->cap * 2 : 16;
-        reads->list = kw_realloc(reads->list, reads->cap * sizeof(*reads->list));
+static void waiters_add(struct kw_waiters *waiters, kw_raft_node_done *done, void *ctx) {
+    if (waiters->count == waiters->cap) {
+        waiters->cap = waiters->cap ? waiters->cap * 2 : 8;
+        waiters->list = kw_realloc(waiters->list, waiters->cap * sizeof(*waiters->list));
     }
-    reads->list[reads->count++] = (struct kw_read){done, ctx};
+    waiters->list[waiters->count++] = (struct kw_waiter){done, ctx};
 }
 
 /* Moves all waiting reads to `to`, which must be empty. */
-static void read_take(struct kw_raft_node *node, struct kw_reads *to) {
+static void read_take(struct kw_raft_node *node, struct kw_waiters *to) {
     KW_ASSERT(!to->list);
     *to = node->reads.waiting;
-    node->reads.waiting = (struct kw_reads){0};
+    node->reads.waiting = (struct kw_waiters){0};
 }
 
-static void read_complete(struct kw_raft_node *node, struct kw_reads *reads, int code) {
+static void read_complete(struct kw_raft_node *node, struct kw_waiters *reads, int code) {
     KW_ASSERT(node->reads.open >= reads->count);
-    struct kw_reads completed = *reads;
-    *reads = (struct kw_reads){0};
+    struct kw_waiters completed = *reads;
+    *reads = (struct kw_waiters){0};
     node->reads.open -= completed.count;
     for (size_t i = 0; i < completed.count; i++) {
         kw_raft_node_call(node, completed.list[i].done, completed.list[i].ctx, code, NULL);
     }
     kw_free(completed.list);
-}
-
-/* Moves reads back to the waiting list. */
-static void read_requeue(struct kw_raft_node *node, struct kw_reads *reads) {
-    for (size_t i = 0; i < reads->count; i++) reads_add(&node->reads.waiting, reads->list[i].done, reads->list[i].ctx);
-    kw_free(reads->list);
-    *reads = (struct kw_reads){0};
-    kw_raft_node_wake(node);
 }
 
 /*
@@ -104,9 +101,9 @@ static bool round_has_quorum(const struct kw_raft_node *node, const struct kw_ro
     return votes > kw_raft_node_voters(node) / 2;
 }
 
-static struct kw_reads round_pop(struct kw_raft_node *node) {
+static struct kw_waiters round_pop(struct kw_raft_node *node) {
     KW_ASSERT(node->reads.round_count > 0);
-    struct kw_reads reads = node->reads.rounds[0].reads;
+    struct kw_waiters reads = node->reads.rounds[0].reads;
     node->reads.round_count--;
     for (unsigned i = 0; i < node->reads.round_count; i++) node->reads.rounds[i] = node->reads.rounds[i + 1];
     node->reads.rounds[node->reads.round_count] = (struct kw_round){0};
@@ -118,7 +115,7 @@ static void round_complete(struct kw_raft_node *node) {
     while (node->reads.round_count > 0 && round_has_quorum(node, &node->reads.rounds[0])) {
         if (node->raft.last_applied < node->reads.rounds[0].index) return;
         bool still_leader = round_possible(node) && node->reads.rounds[0].term == node->raft.current_term;
-        struct kw_reads reads = round_pop(node);
+        struct kw_waiters reads = round_pop(node);
         read_complete(node, &reads, still_leader ? 0 : KW_ENOTLEADER);
     }
 }
@@ -161,8 +158,11 @@ void kw_raft_node_round_on_reply(void *ctx, uint64_t id, uint64_t number, uint64
 void kw_raft_node_round_retry(struct kw_raft_node *node) {
     if (node->closing) return;
     while (node->reads.round_count > 0) {
-        struct kw_reads reads = round_pop(node);
-        read_requeue(node, &reads);
+        struct kw_waiters reads = round_pop(node);
+        for (size_t i = 0; i < reads.count; i++)
+            waiters_add(&node->reads.waiting, reads.list[i].done, reads.list[i].ctx);
+        kw_free(reads.list);
+        kw_raft_node_wake(node);
     }
 }
 
@@ -171,24 +171,20 @@ void kw_raft_node_round_check(struct kw_raft_node *node) {
     kw_raft_node_round_retry(node);
 }
 
-static void round_fail(struct kw_raft_node *node, int code) {
-    while (node->reads.round_count > 0) {
-        struct kw_reads reads = round_pop(node);
-        read_complete(node, &reads, code);
-    }
-}
-
 /* ---- reads */
 
 struct kw_barrier {
     struct raft_barrier request;
     struct kw_raft_node *node;
-    struct kw_reads reads;
+    struct kw_waiters reads;
 };
 
-void kw_raft_node_read_fail(struct kw_raft_node *node, int code) {
+static void read_fail(struct kw_raft_node *node, int code) {
     KW_ASSERT(code != 0);
-    round_fail(node, code);
+    while (node->reads.round_count > 0) {
+        struct kw_waiters reads = round_pop(node);
+        read_complete(node, &reads, code);
+    }
     read_complete(node, &node->reads.waiting, code);
 }
 
@@ -202,7 +198,7 @@ static void on_barrier(struct raft_barrier *request, int status) {
     kw_free(barrier);
 }
 
-void kw_raft_node_read_flush(struct kw_raft_node *node) {
+static void read_flush(struct kw_raft_node *node) {
     round_complete(node);
     if (node->reads.waiting.count == 0) return;
     if (!kw_raft_node_is_leader(node) || kw_raft_node_is_transferring(node)) return;
@@ -213,7 +209,7 @@ void kw_raft_node_read_flush(struct kw_raft_node *node) {
     if (code) {
         kw_free(barrier);
         int error = submit_error(node, code);
-        if (error) kw_raft_node_read_fail(node, error);
+        if (error) read_fail(node, error);
         return;
     }
     node->no_space_ms = 0;
@@ -223,14 +219,9 @@ void kw_raft_node_read_flush(struct kw_raft_node *node) {
 }
 
 int kw_raft_node_read(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx) {
-    int code = !kw_raft_node_is_leader(node)                 ? KW_ENOTLEADER
-               : node->reads.open >= node->options.queue_max ? KW_ELIMIT
-                                                             : 0;
-    if (code) {
-        node->stats.rejected++;
-        return code;
-    }
-    reads_add(&node->reads.waiting, done, ctx);
+    if (!kw_raft_node_is_leader(node)) return reject(node, KW_ENOTLEADER);
+    if (node->reads.open >= node->options.queue_max) return reject(node, KW_ELIMIT);
+    waiters_add(&node->reads.waiting, done, ctx);
     node->reads.open++;
     node->stats.reads++;
     kw_raft_node_wake(node);
@@ -254,8 +245,12 @@ struct kw_batch *kw_raft_node_batch_at(const struct kw_raft_node *node, uint64_t
     return NULL;
 }
 
-static struct kw_batch *batch_new(struct kw_raft_node *node) {
-    struct kw_batch *batch = kw_calloc(1, sizeof(*batch));
+/* Returns the batch for a record of about `len` bytes, starting a new one if needed. */
+static struct kw_batch *batch_for_record(struct kw_raft_node *node, size_t len) {
+    struct kw_batch *batch = TAILQ_LAST(&node->queue, kw_batch_list);
+    if (batch && batch->waiters.count < KW_RAFT_NODE_BATCH_MAX && batch->entry.len + len <= KW_RAFT_NODE_BATCH_BYTES)
+        return batch;
+    batch = kw_calloc(1, sizeof(*batch));
     batch->node = node;
     batch->start_us = kw_clock_us();
     node->options.machine->begin_entry(&batch->entry, kw_clock_wall_us() / 1000);
@@ -263,26 +258,12 @@ static struct kw_batch *batch_new(struct kw_raft_node *node) {
     return batch;
 }
 
-/* Returns the batch for a record of about `len` bytes, starting a new one if needed. */
-static struct kw_batch *batch_for_record(struct kw_raft_node *node, size_t len) {
-    struct kw_batch *batch = TAILQ_LAST(&node->queue, kw_batch_list);
-    if (!batch) return batch_new(node);
-    bool full = batch->count == KW_RAFT_NODE_BATCH_MAX;
-    if (full || (batch->count > 0 && batch->entry.len + len > KW_RAFT_NODE_BATCH_BYTES)) return batch_new(node);
-    return batch;
-}
-
 static void batch_add(struct kw_batch *batch, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
     const struct kw_raft_state_machine *machine = batch->node->options.machine;
-    KW_ASSERT(batch->count < KW_RAFT_NODE_BATCH_MAX && batch->apply.index == 0);
-    if (batch->count == batch->cap) {
-        batch->cap = batch->cap ? batch->cap * 2 : 8;
-        batch->waiters = kw_realloc(batch->waiters, batch->cap * sizeof(*batch->waiters));
-        batch->results = kw_realloc(batch->results, batch->cap * machine->result_size);
-    }
+    KW_ASSERT(batch->waiters.count < KW_RAFT_NODE_BATCH_MAX && batch->apply.index == 0);
     size_t before = batch->entry.len;
     machine->add_record(&batch->entry, record);
-    batch->waiters[batch->count++] = (struct kw_batch_waiter){.done = done, .ctx = ctx};
+    waiters_add(&batch->waiters, done, ctx);
     batch->bytes += batch->entry.len - before;
     batch->node->bytes += batch->entry.len - before;
 }
@@ -290,17 +271,17 @@ static void batch_add(struct kw_batch *batch, const struct kw_record *record, kw
 /* Runs the callbacks of an unlinked batch, and frees it. */
 static void batch_complete(struct kw_batch *batch, int code) {
     struct kw_raft_node *node = batch->node;
-    KW_ASSERT(node->records >= batch->count && node->bytes >= batch->bytes);
-    node->records -= batch->count;
+    KW_ASSERT(node->records >= batch->waiters.count && node->bytes >= batch->bytes);
+    node->records -= batch->waiters.count;
     node->bytes -= batch->bytes;
-    for (unsigned i = 0; i < batch->count; i++) {
-        struct kw_batch_waiter *waiter = &batch->waiters[i];
+    for (unsigned i = 0; i < batch->waiters.count; i++) {
+        struct kw_waiter *waiter = &batch->waiters.list[i];
         kw_raft_node_call(node, waiter->done, waiter->ctx, code, code ? NULL : kw_batch_result(batch, i));
     }
     /* Reads change nothing, so they are never in doubt. */
     read_complete(node, &batch->reads, code == KW_EINDOUBT ? KW_ENOTLEADER : code);
     kw_str_deinit(&batch->entry);
-    kw_free(batch->waiters);
+    kw_free(batch->waiters.list);
     kw_free(batch->results);
     kw_free(batch);
 }
@@ -337,10 +318,11 @@ static int batch_propose(struct kw_batch *batch) {
 /* Sends the first batch. Returns false if no more can be sent now. */
 static bool batch_send(struct kw_raft_node *node) {
     struct kw_batch *batch = TAILQ_FIRST(&node->queue);
-    KW_ASSERT(batch->count > 0 && node->sent_count < KW_RAFT_NODE_ENTRIES_MAX);
+    KW_ASSERT(batch->waiters.count > 0 && node->sent_count < KW_RAFT_NODE_ENTRIES_MAX);
     struct kw_str *entry = &batch->entry;
     size_t open_len = entry->len;
-    node->options.machine->end_entry(entry, batch->count);
+    node->options.machine->end_entry(entry, (unsigned)batch->waiters.count);
+    batch->results = kw_realloc(batch->results, batch->waiters.count * node->options.machine->result_size);
     TAILQ_REMOVE(&node->queue, batch, link);
     TAILQ_INSERT_TAIL(&node->sent, batch, link);
     node->sent_count++;
@@ -366,13 +348,14 @@ static bool batch_send(struct kw_raft_node *node) {
     return false;
 }
 
-void kw_raft_node_submit_flush(struct kw_raft_node *node) {
+void kw_raft_node_requests_flush(struct kw_raft_node *node) {
     while (!TAILQ_EMPTY(&node->queue) && node->sent_count < KW_RAFT_NODE_ENTRIES_MAX) {
-        if (!kw_raft_node_is_leader(node) || kw_raft_node_is_transferring(node) || !batch_send(node)) return;
+        if (!kw_raft_node_is_leader(node) || kw_raft_node_is_transferring(node) || !batch_send(node)) break;
     }
+    read_flush(node);
 }
 
-void kw_raft_node_submit_fail(struct kw_raft_node *node, int code) {
+void kw_raft_node_requests_fail(struct kw_raft_node *node, int code) {
     KW_ASSERT(code != 0);
     struct kw_batch *next = TAILQ_FIRST(&node->queue);
     TAILQ_INIT(&node->queue); /* callbacks may submit again */
@@ -380,21 +363,15 @@ void kw_raft_node_submit_fail(struct kw_raft_node *node, int code) {
         next = TAILQ_NEXT(batch, link);
         batch_complete(batch, code);
     }
+    read_fail(node, code);
 }
 
 int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
     size_t len = node->options.machine->record_size(record);
-    int code = 0;
-    if (!kw_raft_node_is_leader(node))
-        code = KW_ENOTLEADER;
-    else if (len > KW_RAFT_NODE_RECORD_MAX)
-        code = KW_EINVALID;
-    else if (node->records >= node->options.queue_max || node->bytes + len > node->options.queue_bytes_max)
-        code = KW_ELIMIT;
-    if (code) {
-        node->stats.rejected++;
-        return code;
-    }
+    if (!kw_raft_node_is_leader(node)) return reject(node, KW_ENOTLEADER);
+    if (len > KW_RAFT_NODE_RECORD_MAX) return reject(node, KW_EINVALID);
+    if (node->records >= node->options.queue_max || node->bytes + len > node->options.queue_bytes_max)
+        return reject(node, KW_ELIMIT);
     batch_add(batch_for_record(node, len), record, done, ctx);
     node->records++;
     node->stats.submitted++;

@@ -141,7 +141,7 @@ static uint64_t known_leader(const struct raft *raft) {
 bool kw_raft_node_hint_is_leader_down(void *ctx) {
     const struct kw_raft_node *node = ctx;
     uint64_t leader = known_leader(&node->raft);
-    return leader != 0 && leader == node->hint.last && kw_raft_transport_level(node->transport, leader) == 0;
+    return leader != 0 && leader == node->hint.leader && kw_raft_transport_level(node->transport, leader) == 0;
 }
 
 /* Defers the action until after the next poll, so that pending messages from peers are processed first. */
@@ -200,9 +200,8 @@ void kw_raft_node_hint_peer(struct kw_raft_node *node, uint64_t id) {
     struct kw_raft_node_hint *hint = &node->hint;
     if (node->closing || node->failed || id == 0 || known_leader(&node->raft) != id) return;
     uint64_t now = kw_clock_ms();
-    if (hint->last == id && now - hint->last_ms < SAME_LEADER_MS) return;
-    hint->last = id;
-    hint->last_ms = now;
+    if (hint->leader == id && now - hint->start_ms < SAME_LEADER_MS) return;
+    hint->start_ms = now;
     hint->leader = id;
     hint->term = node->raft.current_term;
     hint->tries = 0;
