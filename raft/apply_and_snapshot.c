@@ -58,9 +58,9 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, voi
 static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs) {
     struct kw_raft_node *node = fsm->data;
     if (node->failed || node->image) return RAFT_BUSY;
-    const struct kw_image_piece *pieces;
     size_t count;
-    node->image = node->options.machine->freeze(node->state, &pieces, &count);
+    node->image = node->options.machine->freeze(node->state);
+    const struct kw_image_piece *pieces = node->options.machine->image_pieces(node->image, &count);
     raft_set_snapshot_threshold(&node->raft, node->options.snapshot_entries);
     node->replay_us = 0;
     _Static_assert(sizeof(struct kw_image_piece) == sizeof(struct raft_buffer) &&
@@ -75,7 +75,7 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
 struct release {
     uv_work_t work;
     struct kw_raft_node *node;
-    void *image;
+    struct kw_meta_image *image;
 };
 
 static void release_run(uv_work_t *work) {

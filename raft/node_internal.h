@@ -142,8 +142,8 @@ struct kw_raft_node {
     struct raft_io *io;                  /* embedded in the guard */
     struct kw_raft_transport *transport; /* owned */
     struct kw_disk *disk;                /* owned */
-    void *state;                         /* owned */
-    void *image;                         /* owned; the snapshot being written */
+    struct kw_meta_state *state;         /* owned */
+    struct kw_meta_image *image;         /* owned; the snapshot being written */
 
     uv_prepare_t prepare;
     uv_check_t check;

@@ -11,13 +11,15 @@
 /* The state machine defines these. */
 struct kw_record;
 struct kw_record_result;
+struct kw_meta_state;
+struct kw_meta_image;
 
 /* Receives the result of each record of an entry, in order. */
 typedef void kw_record_result_fn(void *ctx, unsigned nth, const struct kw_record_result *result);
 
 struct kw_raft_state_machine {
-    void *(*create)(void);
-    void (*destroy)(void *state); /* accepts NULL */
+    struct kw_meta_state *(*create)(void);
+    void (*destroy)(struct kw_meta_state *state); /* accepts NULL */
 
     /* Building an entry. `time_ms` is the leader's wall clock. A finished entry is a multiple of 8 bytes long. */
     void (*begin_entry)(struct kw_str *entry, uint64_t time_ms);
@@ -32,16 +34,17 @@ struct kw_raft_state_machine {
      * node. KW_EUNKNOWN means that a newer version wrote the data, and `why` then has the fix. `load` explains every
      * error.
      */
-    int (*apply)(void *state, uint64_t index, const void *entry, size_t len, kw_record_result_fn *fn, void *ctx,
-                 char *why, size_t why_size);
-    int (*load)(void *state, const void *bytes, size_t len, char *why, size_t why_size);
+    int (*apply)(struct kw_meta_state *state, uint64_t index, const void *entry, size_t len, kw_record_result_fn *fn,
+                 void *ctx, char *why, size_t why_size);
+    int (*load)(struct kw_meta_state *state, const void *bytes, size_t len, char *why, size_t why_size);
 
     /* Returns an immutable image of the state. Its pieces are the snapshot, and are borrowed from the image. */
-    void *(*freeze)(void *state, const struct kw_image_piece **pieces, size_t *count);
-    void (*free_image)(void *image); /* any thread */
+    struct kw_meta_image *(*freeze)(struct kw_meta_state *state);
+    const struct kw_image_piece *(*image_pieces)(const struct kw_meta_image *image, size_t *count);
+    void (*free_image)(struct kw_meta_image *image); /* any thread */
 
     /* Format levels, which let members of different versions work together (membership_changes.c). */
     unsigned (*supported_level)(void);
-    unsigned (*active_level)(const void *state);
+    unsigned (*active_level)(const struct kw_meta_state *state);
     const struct kw_record *(*level_record)(unsigned level); /* activates a level; valid until the next call */
 };

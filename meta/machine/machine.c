@@ -40,42 +40,16 @@ int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t le
 
 /* ---- the interface of the Raft node */
 
-static void *create(void) {
-    return kw_meta_state_new();
-}
-
-static void destroy(void *state) {
-    kw_meta_state_free(state);
-}
-
 static size_t record_size(const struct kw_record *record) {
     enum { OVERHEAD = 64 };
     return record->key_len + record->value_len + OVERHEAD;
 }
 
-static int apply(void *state, uint64_t index, const void *entry, size_t len, kw_record_result_fn *fn, void *ctx,
-                 char *why, size_t why_size) {
+static int apply(struct kw_meta_state *state, uint64_t index, const void *entry, size_t len, kw_record_result_fn *fn,
+                 void *ctx, char *why, size_t why_size) {
     int rc = kw_meta_state_apply(state, index, entry, len, fn, ctx);
     if (rc == KW_EUNKNOWN) kw_format_advice(why, why_size, kw_entry_since(entry, len));
     return rc;
-}
-
-static int load(void *state, const void *bytes, size_t len, char *why, size_t why_size) {
-    return kw_meta_state_load(state, bytes, len, why, why_size);
-}
-
-static void *freeze(void *state, const struct kw_image_piece **pieces, size_t *count) {
-    struct kw_meta_image *image = kw_meta_state_freeze(state);
-    *pieces = kw_meta_image_pieces(image, count);
-    return image;
-}
-
-static void free_image(void *image) {
-    kw_meta_image_free(image);
-}
-
-static unsigned active_level(const void *state) {
-    return kw_meta_state_level(state);
 }
 
 static const struct kw_record *level_record(unsigned level) {
@@ -86,8 +60,8 @@ static const struct kw_record *level_record(unsigned level) {
 }
 
 const struct kw_raft_state_machine kw_meta_machine = {
-    .create = create,
-    .destroy = destroy,
+    .create = kw_meta_state_new,
+    .destroy = kw_meta_state_free,
     .begin_entry = kw_entry_begin,
     .add_record = kw_record_encode,
     .end_entry = kw_entry_end,
@@ -95,10 +69,11 @@ const struct kw_raft_state_machine kw_meta_machine = {
     .result_size = sizeof(struct kw_record_result),
     .nop = &(const struct kw_record){.type = KW_RECORD_NOP},
     .apply = apply,
-    .load = load,
-    .freeze = freeze,
-    .free_image = free_image,
+    .load = kw_meta_state_load,
+    .freeze = kw_meta_state_freeze,
+    .image_pieces = kw_meta_image_pieces,
+    .free_image = kw_meta_image_free,
     .supported_level = kw_format_level,
-    .active_level = active_level,
+    .active_level = kw_meta_state_level,
     .level_record = level_record,
 };
