@@ -89,46 +89,16 @@ static size_t identity_print(char out[TEXT_MAX], const struct kw_disk_identity *
     return strlen(out);
 }
 
-/* Consumes the line "NAME VALUE" at `*at` and returns VALUE, terminated in place. Returns NULL for another line. */
-static char *read_field(char **at, const char *name) {
-    size_t len = strlen(name);
-    char *end = strchr(*at, '\n');
-    if (!end || strncmp(*at, name, len) != 0 || (*at)[len] != ' ') return NULL;
-    char *value = *at + len + 1;
-    *end = '\0';
-    *at = end + 1;
-    return value;
-}
-
-static bool read_flag(char **at, const char *name, bool *out) {
-    const char *value = read_field(at, name);
-    *out = value && strcmp(value, "yes") == 0;
-    return value && (*out || strcmp(value, "no") == 0);
-}
-
 /* Accepts only the canonical form: the parsed values are formatted again and compared with the input. */
 static bool identity_parse(const char *text, size_t len, struct kw_disk_identity *out) {
-    char copy[TEXT_MAX + 1], canonical[TEXT_MAX];
-    memcpy(copy, text, len);
-    copy[len] = '\0';
-    char *at = copy;
-    if (!read_field(&at, "keyway-meta")) return false;
-    const char *id = read_field(&at, "id");
-    const char *cluster = read_field(&at, "cluster");
-    if (!id || !cluster || strlen(cluster) > KW_DISK_CLUSTER_MAX) return false;
-    if (!read_flag(&at, "begun", &out->begun) || !read_flag(&at, "retired", &out->retired)) return false;
-    const char *incarnation = read_field(&at, "incarnation");
-    if (!incarnation) return false;
-    out->id = strtoull(id, NULL, 10);
-    out->incarnation = strtoull(incarnation, NULL, 16);
-    snprintf(out->cluster, sizeof(out->cluster), "%s", cluster);
+    char begun[4], retired[4], canonical[TEXT_MAX];
+    _Static_assert(KW_DISK_CLUSTER_MAX == 64, "the width in the format");
+    if (sscanf(text, "keyway-meta %*u id %" SCNu64 " cluster%*c%64[^\n] begun %3s retired %3s incarnation %" SCNx64,
+               &out->id, out->cluster, begun, retired, &out->incarnation) != 5)
+        return false;
+    out->begun = strcmp(begun, "yes") == 0;
+    out->retired = strcmp(retired, "yes") == 0;
     return identity_print(canonical, out) == len && memcmp(canonical, text, len) == 0;
-}
-
-static bool other_version(const char *text, size_t len, unsigned *version) {
-    char head[32];
-    snprintf(head, sizeof(head), "%.*s", (int)(len < sizeof(head) ? len : sizeof(head) - 1), text);
-    return sscanf(head, "keyway-meta %u", version) == 1 && *version != FORMAT_VERSION;
 }
 
 /* Returns 0, KW_EUNKNOWN (no file), KW_EINVALID (other format version), KW_EPROTOCOL (corrupt) or KW_EIO. */
@@ -139,7 +109,7 @@ static int identity_read(int dir_fd, struct kw_disk_identity *out, const struct 
     if (got < 0 && errno == ENOENT) return KW_EUNKNOWN;
     if (got < 0) return kw_disk_error_io(why, "read", KW_DISK_FILE_IDENTITY);
     if (identity_parse(text, (size_t)got, out)) return 0;
-    if (other_version(text, (size_t)got, &version)) {
+    if (sscanf(text, "keyway-meta %u", &version) == 1 && version != FORMAT_VERSION) {
         return kw_disk_error(
             why, KW_EINVALID,
             "File %s/%s has format %u, but this version supports format %d. Run the version that wrote it.", why->dir,
@@ -184,12 +154,6 @@ static void peers_print(struct kw_str *out, const struct kw_disk_peers *peers) {
     kw_str_printf(out, "check %08" PRIx32 "\n", kw_crc32(0, out->data, out->len));
 }
 
-static void peers_add(struct kw_disk_peers *peers, uint64_t id, uint64_t incarnation) {
-    KW_ASSERT(peers->count < KW_DISK_KNOWN_PEERS_MAX);
-    if (!peers->peer) peers->peer = kw_malloc(KW_DISK_KNOWN_PEERS_MAX * sizeof(*peers->peer));
-    peers->peer[peers->count++] = (struct kw_disk_peer){id, incarnation};
-}
-
 /* Accepts only the canonical form that this node writes. */
 static bool peers_parse(struct kw_disk_peers *out, const struct kw_disk_bytes *bytes) {
     struct kw_str text = {0}, canonical = {0};
@@ -198,7 +162,7 @@ static bool peers_parse(struct kw_disk_peers *out, const struct kw_disk_bytes *b
     const char *at = strchr(text.data, '\n');
     while (at && out->count < KW_DISK_KNOWN_PEERS_MAX &&
            sscanf(at + 1, "%" SCNu64 " %" SCNx64, &id, &incarnation) == 2) {
-        peers_add(out, id, incarnation);
+        out->peer[out->count++] = (struct kw_disk_peer){id, incarnation};
         at = strchr(at + 1, '\n');
     }
     peers_print(&canonical, out);
@@ -243,7 +207,7 @@ int kw_disk_peer_record(struct kw_disk *disk, uint64_t id, uint64_t incarnation)
                        KW_DISK_FILE_PEERS, KW_DISK_KNOWN_PEERS_MAX, id);
         return KW_ELIMIT;
     }
-    peers_add(peers, id, incarnation);
+    peers->peer[peers->count++] = (struct kw_disk_peer){id, incarnation};
     peers_print(&text, peers);
     code = file_replace(disk->dir_fd, KW_DISK_FILE_PEERS, text.data, text.len);
     kw_str_deinit(&text);
@@ -344,18 +308,12 @@ static int reject_unless_harmless(void *ctx KW_UNUSED, const char *name, const s
                          why->dir, name, KW_DISK_FILE_IDENTITY);
 }
 
-/* Returns a random number other than 0, which identifies a data directory. */
-static uint64_t random_incarnation(void) {
-    uint64_t value = 0;
-    while (value == 0) value = kw_random_u64();
-    return value;
-}
-
 static int identity_create(struct kw_disk *disk, const char *cluster, const struct kw_disk_why *why) {
     KW_ASSERT(!why->read_only);
     int code = kw_disk_each_name(disk->dir_fd, reject_unless_harmless, NULL, why);
     if (code) return code;
-    disk->identity = (struct kw_disk_identity){.id = why->id, .incarnation = random_incarnation()};
+    disk->identity = (struct kw_disk_identity){.id = why->id};
+    while (disk->identity.incarnation == 0) disk->identity.incarnation = kw_random_u64();
     snprintf(disk->identity.cluster, sizeof(disk->identity.cluster), "%s", cluster);
     if (kw_disk_identity_write(disk->dir_fd, &disk->identity) == 0) return 0;
     return kw_disk_error_io(why, "write", KW_DISK_FILE_IDENTITY);
@@ -478,7 +436,6 @@ int kw_disk_check(const char *dir, uint64_t id, const char *cluster, enum kw_dis
 void kw_disk_close(struct kw_disk *disk) {
     if (!disk) return;
     kw_disk_watch_deinit(&disk->watch);
-    kw_free(disk->peers.peer);
     if (disk->lock_fd >= 0) close(disk->lock_fd);
     if (disk->dir_fd >= 0) close(disk->dir_fd);
     kw_free(disk);

@@ -1,5 +1,5 @@
 /*
- * Declarations shared by the disk*.c files, their tests and the fuzzer.
+ * Declarations shared by the files that implement disk.h, their tests and the fuzzer.
  *
  * A function that can reject the directory takes `why`, where it writes the problem, its location and the fix.
  */
@@ -41,7 +41,7 @@ int kw_disk_identity_write(int dir_fd, const struct kw_disk_identity *identity);
 struct kw_disk_peers {
     struct kw_disk_peer {
         uint64_t id, incarnation;
-    } * peer; /* owned; in order of first contact */
+    } peer[KW_DISK_KNOWN_PEERS_MAX]; /* in order of first contact */
     size_t count;
     struct kw_log_limit failures;
 };
@@ -116,8 +116,8 @@ struct kw_disk_watch {
     bool running, stop;
     unsigned limit_ms;
     uint64_t checked_ms;  /* time of the last check */
-    uint64_t *started_ms; /* owned; FIFO ring of the start times of in-flight appends */
-    size_t cap, head, count;
+    uint64_t *started_ms; /* owned; the start times of in-flight appends, oldest first */
+    size_t cap, count;
 };
 
 void kw_disk_watch_init(struct kw_disk_watch *watch);

@@ -33,16 +33,13 @@ enum kw_disk_kind { KW_FILE_CLOSED, KW_FILE_OPEN, KW_FILE_SNAPSHOT, KW_FILE_SNAP
 enum { KW_DISK_NAME_SIZE = 80 };
 
 struct kw_disk_file {
+    char name[KW_DISK_NAME_SIZE];
     uint64_t number[3]; /* closed: first and last index; open: counter; snapshots: term, index, time */
 };
 
 struct kw_disk_files {
     struct kw_disk_file *file; /* owned; sorted by `number` */
-    size_t count, cap;
-};
-
-struct kw_disk_list {
-    struct kw_disk_files by_kind[KW_FILE_KINDS];
+    size_t count;
 };
 
 enum kw_disk_repair_kind { KW_REPAIR_REMOVE, KW_REPAIR_TRUNCATE, KW_REPAIR_WRITE };
@@ -55,17 +52,13 @@ struct kw_disk_repair {
     const char *reason;
 };
 
-struct kw_disk_repairs {
-    struct kw_disk_repair *repair; /* owned */
-    size_t count, cap;
-};
-
 struct kw_disk_scan {
     int dir_fd;
     const struct kw_disk_why *why;
-    struct kw_disk_list list;
+    struct kw_disk_files files[KW_FILE_KINDS];
     struct kw_disk_bytes bytes;
-    struct kw_disk_repairs repairs;
+    struct kw_disk_repair *repairs; /* owned */
+    size_t repair_count;
     struct kw_disk_log *log;
     bool replaced; /* the closed segments end before the snapshot */
 };
@@ -78,24 +71,16 @@ struct kw_disk_scan {
 /* Parses a file name of this kind the way libraft does. Returns false unless the entire name matches. */
 static bool name_parse(const char *name, enum kw_disk_kind kind, struct kw_disk_file *out) {
     uint64_t *number = out->number;
-    int used = 0, matched = 0;
+    int used = 0; /* stays 0 unless everything before %n matches */
     memset(out, 0, sizeof(*out));
-    switch (kind) {
-    case KW_FILE_CLOSED:
-        matched = sscanf(name, "%16" SCNu64 "-%16" SCNu64 "%n", &number[0], &number[1], &used) == 2;
-        break;
-    case KW_FILE_OPEN: matched = sscanf(name, "open-%" SCNu64 "%n", &number[0], &used) == 1; break;
-    case KW_FILE_SNAPSHOT:
-        matched = sscanf(name, "snapshot-%" SCNu64 "-%" SCNu64 "-%" SCNu64 "%n", &number[0], &number[1], &number[2],
-                         &used) == 3;
-        break;
-    case KW_FILE_SNAPSHOT_META:
-        matched = sscanf(name, "snapshot-%" SCNu64 "-%" SCNu64 "-%" SCNu64 ".meta%n", &number[0], &number[1],
-                         &number[2], &used) == 3;
-        break;
-    case KW_FILE_KINDS: break;
+    if (kind == KW_FILE_CLOSED) {
+        (void)sscanf(name, "%16" SCNu64 "-%16" SCNu64 "%n", &number[0], &number[1], &used);
+    } else if (kind == KW_FILE_OPEN) {
+        (void)sscanf(name, "open-%" SCNu64 "%n", &number[0], &used);
+    } else {
+        (void)sscanf(name, "snapshot-%" SCNu64 "-%" SCNu64 "-%" SCNu64 "%n", &number[0], &number[1], &number[2], &used);
     }
-    return matched && used > 0 && name[used] == '\0';
+    return used > 0 && strcmp(name + used, kind == KW_FILE_SNAPSHOT_META ? ".meta" : "") == 0;
 }
 
 static void file_name(char out[KW_DISK_NAME_SIZE], enum kw_disk_kind kind, const struct kw_disk_file *file) {
@@ -112,25 +97,18 @@ static void file_name(char out[KW_DISK_NAME_SIZE], enum kw_disk_kind kind, const
              kind == KW_FILE_SNAPSHOT_META ? ".meta" : "");
 }
 
-static void files_add(struct kw_disk_files *files, const struct kw_disk_file *file) {
-    if (files->count == files->cap) {
-        files->cap = files->cap ? files->cap * 2 : 16;
-        files->file = kw_realloc(files->file, files->cap * sizeof(*files->file));
-    }
-    files->file[files->count++] = *file;
-}
-
 static int classify_name(void *ctx, const char *name, const struct kw_disk_why *why) {
-    struct kw_disk_list *list = ctx;
+    struct kw_disk_scan *scan = ctx;
     for (enum kw_disk_kind kind = 0; kind < KW_FILE_KINDS; kind++) {
         struct kw_disk_file file;
-        char canonical[KW_DISK_NAME_SIZE];
         if (!name_parse(name, kind, &file)) continue;
-        file_name(canonical, kind, &file);
-        bool valid = strcmp(canonical, name) == 0;
+        file_name(file.name, kind, &file);
+        bool valid = strcmp(file.name, name) == 0;
         if (kind == KW_FILE_CLOSED) valid = valid && file.number[0] > 0 && file.number[1] >= file.number[0];
         if (!valid) return kw_disk_error_corrupt(why, name, 0, "invalid file name");
-        files_add(&list->by_kind[kind], &file);
+        struct kw_disk_files *files = &scan->files[kind];
+        files->file = kw_realloc(files->file, (files->count + 1) * sizeof(file));
+        files->file[files->count++] = file;
     }
     return 0;
 }
@@ -160,18 +138,12 @@ int kw_disk_each_name(int dir_fd, kw_disk_name_fn *fn, void *ctx, const struct k
 }
 
 /* Returns 0, KW_EIO, or KW_EPROTOCOL for a name that libraft would read but never writes. */
-static int list_read(int dir_fd, struct kw_disk_list *out, const struct kw_disk_why *why) {
-    memset(out, 0, sizeof(*out));
-    int code = kw_disk_each_name(dir_fd, classify_name, out, why);
-    for (unsigned kind = 0; kind < KW_FILE_KINDS; kind++) {
-        if (out->by_kind[kind].count > 1)
-            qsort(out->by_kind[kind].file, out->by_kind[kind].count, sizeof(*out->by_kind[0].file), files_compare);
+static int list_read(struct kw_disk_scan *scan) {
+    int code = kw_disk_each_name(scan->dir_fd, classify_name, scan, scan->why);
+    for (struct kw_disk_files *files = scan->files; files < scan->files + KW_FILE_KINDS; files++) {
+        if (files->count > 1) qsort(files->file, files->count, sizeof(*files->file), files_compare);
     }
     return code;
-}
-
-static void list_deinit(struct kw_disk_list *list) {
-    for (unsigned kind = 0; kind < KW_FILE_KINDS; kind++) kw_free(list->by_kind[kind].file);
 }
 
 int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_bytes *out,
@@ -210,18 +182,15 @@ int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_b
  */
 
 /* Queues a repair. The `name` argument is copied into it. */
-static void repairs_add(struct kw_disk_repairs *repairs, const char *name, struct kw_disk_repair repair) {
+static void repairs_add(struct kw_disk_scan *scan, const char *name, struct kw_disk_repair repair) {
     KW_ASSERT(repair.reason);
-    if (repairs->count == repairs->cap) {
-        repairs->cap = repairs->cap ? repairs->cap * 2 : 4;
-        repairs->repair = kw_realloc(repairs->repair, repairs->cap * sizeof(*repairs->repair));
-    }
+    scan->repairs = kw_realloc(scan->repairs, (scan->repair_count + 1) * sizeof(repair));
     snprintf(repair.name, sizeof(repair.name), "%s", name);
-    repairs->repair[repairs->count++] = repair;
+    scan->repairs[scan->repair_count++] = repair;
 }
 
-static void repairs_remove(struct kw_disk_repairs *repairs, const char *name, const char *reason) {
-    repairs_add(repairs, name, (struct kw_disk_repair){.kind = KW_REPAIR_REMOVE, .reason = reason});
+static void repairs_remove(struct kw_disk_scan *scan, const char *name, const char *reason) {
+    repairs_add(scan, name, (struct kw_disk_repair){.kind = KW_REPAIR_REMOVE, .reason = reason});
 }
 
 static bool write_u64(int fd, uint64_t offset, uint64_t value) {
@@ -244,23 +213,24 @@ static bool repair_apply(const struct kw_disk_repair *repair, int dir_fd) {
 }
 
 /* Applies, logs and syncs all repairs. Returns 0 or KW_EIO. */
-static int repairs_apply(const struct kw_disk_repairs *repairs, int dir_fd, const struct kw_disk_why *why) {
+static int repairs_apply(const struct kw_disk_scan *scan) {
+    const struct kw_disk_why *why = scan->why;
     static const char *const actions[] = {
         [KW_REPAIR_REMOVE] = "removed", [KW_REPAIR_TRUNCATE] = "truncated", [KW_REPAIR_WRITE] = "completed"};
-    for (size_t i = 0; i < repairs->count; i++) {
-        const struct kw_disk_repair *repair = &repairs->repair[i];
+    for (size_t i = 0; i < scan->repair_count; i++) {
+        const struct kw_disk_repair *repair = &scan->repairs[i];
         if (why->read_only) {
             kw_log(KW_LOG_NOTICE, "The next start will repair %s without data loss: %s.", repair->name, repair->reason);
             continue;
         }
-        if (!repair_apply(repair, dir_fd)) {
+        if (!repair_apply(repair, scan->dir_fd)) {
             return kw_disk_error(why, KW_EIO, "Cannot repair %s/%s after a crash: %s.", why->dir, repair->name,
                                  strerror(errno));
         }
         kw_log(KW_LOG_NOTICE, "Repaired the Raft log after a crash, without data loss. File %s was %s: %s.",
                repair->name, actions[repair->kind], repair->reason);
     }
-    if (repairs->count == 0 || why->read_only || fsync(dir_fd) == 0) return 0;
+    if (scan->repair_count == 0 || why->read_only || fsync(scan->dir_fd) == 0) return 0;
     return kw_disk_error_io(why, "sync", NULL);
 }
 
@@ -285,13 +255,6 @@ struct metadata {
     uint64_t version, term, vote;
 };
 
-static bool all_zero(const struct kw_disk_bytes *bytes) {
-    for (size_t i = 0; i < bytes->len; i++) {
-        if (bytes->data[i] != 0) return false;
-    }
-    return true;
-}
-
 static int metadata_read(struct kw_disk_scan *scan, unsigned nth, struct metadata *out) {
     const char *name = metadata_names[nth];
     *out = (struct metadata){0};
@@ -300,8 +263,9 @@ static int metadata_read(struct kw_disk_scan *scan, unsigned nth, struct metadat
     if (code) return code;
     /* The first write was interrupted. libraft tolerates a short file, but not a zero-filled one. */
     if (scan->bytes.len < METADATA_BYTES) return 0;
-    if (all_zero(&scan->bytes)) {
-        repairs_remove(&scan->repairs, name, "the file was created but never written");
+    static const uint8_t zeros[METADATA_BYTES];
+    if (memcmp(scan->bytes.data, zeros, sizeof(zeros)) == 0) {
+        repairs_remove(scan, name, "the file was created but never written");
         return 0;
     }
     const uint8_t *at = scan->bytes.data;
@@ -345,7 +309,7 @@ static int scan_metadata(struct kw_disk_scan *scan) {
             (unsigned long long)both[newer].term, (unsigned long long)both[!newer].term);
     }
     if (both[newer].term == both[!newer].term && both[newer].vote == 0 && both[!newer].vote != 0) {
-        repairs_add(&scan->repairs, metadata_names[newer],
+        repairs_add(scan, metadata_names[newer],
                     (struct kw_disk_repair){"", KW_REPAIR_WRITE, VOTE_AT, both[!newer].vote,
                                             "a rewrite of this term's vote was interrupted"});
     }
@@ -387,20 +351,13 @@ static int snapshot_check(struct kw_disk_scan *scan, const struct kw_disk_file *
     return error ? kw_disk_error_corrupt(scan->why, name, at, "%s", error) : 0;
 }
 
-static bool contains(const struct kw_disk_files *files, const struct kw_disk_file *file) {
-    for (size_t i = 0; i < files->count; i++) {
-        if (memcmp(files->file[i].number, file->number, sizeof(file->number)) == 0) return true;
-    }
-    return false;
-}
-
 /* Validates the newest snapshot that has both files. libraft ignores older ones if that one is valid. */
 static int scan_snapshots(struct kw_disk_scan *scan) {
-    const struct kw_disk_files *metas = &scan->list.by_kind[KW_FILE_SNAPSHOT_META];
-    const struct kw_disk_files *images = &scan->list.by_kind[KW_FILE_SNAPSHOT];
+    const struct kw_disk_files *metas = &scan->files[KW_FILE_SNAPSHOT_META];
+    const struct kw_disk_files *images = &scan->files[KW_FILE_SNAPSHOT];
     for (size_t i = metas->count; i > 0; i--) {
         const struct kw_disk_file *file = &metas->file[i - 1];
-        if (!contains(images, file)) continue;
+        if (!images->count || !bsearch(file, images->file, images->count, sizeof(*file), files_compare)) continue;
         int code = snapshot_check(scan, file);
         if (code) return code;
         scan->log->snapshot_term = file->number[0];
@@ -416,15 +373,14 @@ static int scan_snapshots(struct kw_disk_scan *scan) {
 enum { SEGMENT_MAX = 16 * 1024 * 1024 };
 
 static int segment_read(struct kw_disk_scan *scan, enum kw_disk_kind kind, const struct kw_disk_file *file,
-                        char name[KW_DISK_NAME_SIZE], struct kw_segment *out) {
+                        struct kw_segment *out) {
     *out = (struct kw_segment){0};
-    file_name(name, kind, file);
-    int code = kw_disk_file_read(scan->dir_fd, name, SEGMENT_MAX, &scan->bytes, scan->why);
-    if (code == KW_EUNKNOWN) return kw_disk_error_corrupt(scan->why, name, 0, "the file has disappeared");
+    int code = kw_disk_file_read(scan->dir_fd, file->name, SEGMENT_MAX, &scan->bytes, scan->why);
+    if (code == KW_EUNKNOWN) return kw_disk_error_corrupt(scan->why, file->name, 0, "the file has disappeared");
     if (code) return code;
     kw_segment_check(out, scan->bytes.data, scan->bytes.len, kind == KW_FILE_OPEN);
     if (out->status != KW_SEGMENT_CORRUPT) return 0;
-    return kw_disk_error_corrupt(scan->why, name, out->at, "%s", out->error);
+    return kw_disk_error_corrupt(scan->why, file->name, out->at, "%s", out->error);
 }
 
 /* Checks that the segment in memory continues the log, and advances the last index and term. */
@@ -451,28 +407,27 @@ static int entries_follow(struct kw_disk_scan *scan, const char *name, const str
 }
 
 static int closed_check(struct kw_disk_scan *scan, const struct kw_disk_file *file) {
-    char name[KW_DISK_NAME_SIZE];
     struct kw_segment segment;
-    int code = segment_read(scan, KW_FILE_CLOSED, file, name, &segment);
+    int code = segment_read(scan, KW_FILE_CLOSED, file, &segment);
     if (code) return code;
     uint64_t expected = file->number[1] - file->number[0] + 1;
     if (segment.entries != expected) {
-        return kw_disk_error_corrupt(scan->why, name, segment.at,
+        return kw_disk_error_corrupt(scan->why, file->name, segment.at,
                                      "the entry count is %llu, but the file name indicates %llu",
                                      (unsigned long long)segment.entries, (unsigned long long)expected);
     }
-    return entries_follow(scan, name, &segment);
+    return entries_follow(scan, file->name, &segment);
 }
 
 /* Computes the digest of the first `entries` entries of a closed segment. */
 static int closed_digest(struct kw_disk_scan *scan, const struct kw_disk_file *file, uint64_t entries,
                          uint32_t *digest) {
-    char name[KW_DISK_NAME_SIZE];
     struct kw_segment segment;
     uint64_t term;
-    int code = segment_read(scan, KW_FILE_CLOSED, file, name, &segment);
+    int code = segment_read(scan, KW_FILE_CLOSED, file, &segment);
     if (code) return code;
-    if (segment.entries < entries) return kw_disk_error_corrupt(scan->why, name, segment.at, "entries are missing");
+    if (segment.entries < entries)
+        return kw_disk_error_corrupt(scan->why, file->name, segment.at, "entries are missing");
     *digest = kw_segment_digest(scan->bytes.data, scan->bytes.len, entries, &term);
     return 0;
 }
@@ -481,24 +436,22 @@ static int closed_digest(struct kw_disk_scan *scan, const struct kw_disk_file *f
 static int duplicates_check(struct kw_disk_scan *scan, const struct kw_disk_file *shorter,
                             const struct kw_disk_file *longer) {
     KW_ASSERT(shorter->number[0] == longer->number[0]);
-    char name[KW_DISK_NAME_SIZE];
     uint64_t entries = shorter->number[1] - shorter->number[0] + 1;
     uint32_t of_shorter = 0, of_longer = 0;
     int code = closed_digest(scan, shorter, entries, &of_shorter);
     if (code == 0) code = closed_digest(scan, longer, entries, &of_longer);
     if (code) return code;
-    file_name(name, KW_FILE_CLOSED, shorter);
     if (of_shorter != of_longer) {
-        return kw_disk_error_corrupt(scan->why, name, 0,
+        return kw_disk_error_corrupt(scan->why, shorter->name, 0,
                                      "another segment starts at the same index with different entries");
     }
-    repairs_remove(&scan->repairs, name, "the segment that it was meant to replace still exists");
+    repairs_remove(scan, shorter->name, "the segment that it was meant to replace still exists");
     return 0;
 }
 
 /* Rejects overlapping segments, except for copies left by an interrupted truncation, which it drops. */
 static int closed_overlaps(struct kw_disk_scan *scan) {
-    struct kw_disk_files *closed = &scan->list.by_kind[KW_FILE_CLOSED];
+    struct kw_disk_files *closed = &scan->files[KW_FILE_CLOSED];
     size_t kept = 0;
     for (size_t i = 0; i < closed->count; i++) {
         const struct kw_disk_file file = closed->file[i];
@@ -508,9 +461,7 @@ static int closed_overlaps(struct kw_disk_scan *scan) {
             if (code) return code;
             kept--;
         } else if (prev && prev->number[1] >= file.number[0]) {
-            char name[KW_DISK_NAME_SIZE];
-            file_name(name, KW_FILE_CLOSED, &file);
-            return kw_disk_error_corrupt(scan->why, name, 0, "its entries overlap the previous segment");
+            return kw_disk_error_corrupt(scan->why, file.name, 0, "its entries overlap the previous segment");
         }
         closed->file[kept++] = file;
     }
@@ -527,11 +478,9 @@ static size_t chain_begin(const struct kw_disk_files *closed) {
 }
 
 static void closed_drop_all(struct kw_disk_scan *scan) {
-    struct kw_disk_files *closed = &scan->list.by_kind[KW_FILE_CLOSED];
-    char name[KW_DISK_NAME_SIZE];
+    struct kw_disk_files *closed = &scan->files[KW_FILE_CLOSED];
     for (size_t i = 0; i < closed->count; i++) {
-        file_name(name, KW_FILE_CLOSED, &closed->file[i]);
-        repairs_remove(&scan->repairs, name, "a snapshot from the leader replaced it");
+        repairs_remove(scan, closed->file[i].name, "a snapshot from the leader replaced it");
     }
     closed->count = 0;
     scan->replaced = true;
@@ -539,7 +488,7 @@ static void closed_drop_all(struct kw_disk_scan *scan) {
 
 static int closed_scan(struct kw_disk_scan *scan) {
     struct kw_disk_log *log = scan->log;
-    const struct kw_disk_files *closed = &scan->list.by_kind[KW_FILE_CLOSED];
+    const struct kw_disk_files *closed = &scan->files[KW_FILE_CLOSED];
     log->first = log->snapshot_index + 1;
     log->last = log->snapshot_index;
     log->last_term = log->snapshot_term;
@@ -553,10 +502,8 @@ static int closed_scan(struct kw_disk_scan *scan) {
     size_t begin = chain_begin(closed);
     uint64_t first = closed->file[begin].number[0];
     if (first > log->snapshot_index + 1) {
-        char name[KW_DISK_NAME_SIZE];
-        file_name(name, KW_FILE_CLOSED, &closed->file[begin]);
         return kw_disk_error_corrupt(
-            scan->why, name, 0, "the preceding entries %llu to %llu are missing",
+            scan->why, closed->file[begin].name, 0, "the preceding entries %llu to %llu are missing",
             (unsigned long long)(begin > 0 ? closed->file[begin - 1].number[1] + 1 : log->snapshot_index + 1),
             (unsigned long long)(first - 1));
     }
@@ -574,36 +521,35 @@ struct open_order {
 };
 
 static int open_check(struct kw_disk_scan *scan, const struct kw_disk_file *file, struct open_order *order) {
-    char name[KW_DISK_NAME_SIZE];
     struct kw_segment segment;
-    int code = segment_read(scan, KW_FILE_OPEN, file, name, &segment);
+    int code = segment_read(scan, KW_FILE_OPEN, file, &segment);
     if (code) return code;
     if (order->counter > 0 && file->number[0] != order->counter + 1)
         order->ended = "the previous open segment is missing";
     order->counter = file->number[0];
     bool used = segment.entries > 0 || segment.status == KW_SEGMENT_TORN;
     if (used && order->ended)
-        return kw_disk_error_corrupt(scan->why, name, 0, "the segment is in use although %s", order->ended);
+        return kw_disk_error_corrupt(scan->why, file->name, 0, "the segment is in use although %s", order->ended);
     if (segment.status == KW_SEGMENT_TORN) {
         order->ended = "the previous segment ends in a torn write";
         kw_log(KW_LOG_NOTICE,
                "Segment %s ends at byte %" PRIu64
                " with a write that a crash interrupted. That write was never acknowledged.",
-               name, segment.at);
+               file->name, segment.at);
     } else if (!used) {
         order->ended = "the previous segment is empty";
     }
     if (segment.keep != scan->bytes.len) {
-        repairs_add(&scan->repairs, name,
+        repairs_add(scan, file->name,
                     (struct kw_disk_repair){.kind = KW_REPAIR_TRUNCATE,
                                             .offset = segment.keep,
                                             .reason = "libraft cannot read the data after the last entry"});
     }
-    return entries_follow(scan, name, &segment);
+    return entries_follow(scan, file->name, &segment);
 }
 
 static int open_scan(struct kw_disk_scan *scan) {
-    const struct kw_disk_files *open = &scan->list.by_kind[KW_FILE_OPEN];
+    const struct kw_disk_files *open = &scan->files[KW_FILE_OPEN];
     struct open_order order = {.ended = scan->replaced ? "the closed segments end before the snapshot" : NULL};
     int code = 0;
     for (size_t i = 0; code == 0 && i < open->count; i++) code = open_check(scan, &open->file[i], &order);
@@ -615,7 +561,7 @@ static int open_scan(struct kw_disk_scan *scan) {
  * and deleted first, so an orphan that is newer than the log means that it was lost.
  */
 static int orphans_check(struct kw_disk_scan *scan) {
-    const struct kw_disk_files *images = &scan->list.by_kind[KW_FILE_SNAPSHOT];
+    const struct kw_disk_files *images = &scan->files[KW_FILE_SNAPSHOT];
     char name[KW_DISK_NAME_SIZE];
     if (images->count == 0 || images->file[images->count - 1].number[1] <= scan->log->last) return 0;
     file_name(name, KW_FILE_SNAPSHOT_META, &images->file[images->count - 1]);
@@ -639,7 +585,7 @@ static int terms_check(struct kw_disk_scan *scan) {
 
 static int scan_all(struct kw_disk_scan *scan) {
     struct kw_disk_log *log = scan->log;
-    int code = list_read(scan->dir_fd, &scan->list, scan->why);
+    int code = list_read(scan);
     if (code == 0) code = scan_metadata(scan);
     if (code == 0) code = scan_snapshots(scan);
     if (code == 0) code = closed_scan(scan);
@@ -648,15 +594,15 @@ static int scan_all(struct kw_disk_scan *scan) {
     log->has_log = log->snapshot_index > 0 || log->last >= log->first;
     code = orphans_check(scan);
     if (code == 0) code = terms_check(scan);
-    return code ? code : repairs_apply(&scan->repairs, scan->dir_fd, scan->why);
+    return code ? code : repairs_apply(scan);
 }
 
 int kw_disk_scan(int dir_fd, struct kw_disk_log *out, const struct kw_disk_why *why) {
     struct kw_disk_scan scan = {.dir_fd = dir_fd, .why = why, .log = out};
     memset(out, 0, sizeof(*out));
     int code = scan_all(&scan);
-    list_deinit(&scan.list);
-    kw_free(scan.repairs.repair);
+    for (unsigned kind = 0; kind < KW_FILE_KINDS; kind++) kw_free(scan.files[kind].file);
+    kw_free(scan.repairs);
     kw_free(scan.bytes.data);
     return code;
 }

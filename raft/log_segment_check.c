@@ -230,18 +230,14 @@ static bool count_entries(struct kw_segment *out, const uint8_t *bytes, const st
     return true;
 }
 
-static const char *batch_text(enum batch_state state) {
-    static const char *const texts[] = {
-        [BATCH_GOOD] = "",
-        [BATCH_SHORT] = "truncated batch",
-        [BATCH_NONE] = "empty batch",
-        [BATCH_COUNT] = "invalid entry count in a batch",
-        [BATCH_HEADER] = "checksum mismatch in a batch header",
-        [BATCH_ENTRY] = "invalid entry",
-        [BATCH_DATA] = "checksum mismatch in batch data",
-    };
-    return texts[state];
-}
+static const char *const batch_errors[] = {
+    [BATCH_SHORT] = "truncated batch",
+    [BATCH_NONE] = "empty batch",
+    [BATCH_COUNT] = "invalid entry count in a batch",
+    [BATCH_HEADER] = "checksum mismatch in a batch header",
+    [BATCH_ENTRY] = "invalid entry",
+    [BATCH_DATA] = "checksum mismatch in batch data",
+};
 
 void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, bool open) {
     *out = (struct kw_segment){.status = KW_SEGMENT_VALID, .keep = len};
@@ -263,7 +259,7 @@ void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, 
             return;
         }
         if (state != BATCH_GOOD || !count_entries(out, bytes, &batch)) {
-            corrupt(out, at, state != BATCH_GOOD ? batch_text(state) : "the term is lower than the previous entry's");
+            corrupt(out, at, state != BATCH_GOOD ? batch_errors[state] : "the term is lower than the previous entry's");
             return;
         }
         at = batch.end;

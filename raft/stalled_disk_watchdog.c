@@ -7,6 +7,7 @@
  */
 #include <errno.h>
 #include <stdatomic.h>
+#include <string.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -40,31 +41,24 @@ void kw_disk_watch_deinit(struct kw_disk_watch *watch) {
     kw_free(watch->started_ms);
 }
 
-static void ring_grow(struct kw_disk_watch *watch) {
-    size_t cap = watch->cap ? watch->cap * 2 : 16;
-    uint64_t *grown = kw_malloc(cap * sizeof(*grown));
-    for (size_t i = 0; i < watch->count; i++) grown[i] = watch->started_ms[(watch->head + i) % watch->cap];
-    kw_free(watch->started_ms);
-    watch->started_ms = grown;
-    watch->cap = cap;
-    watch->head = 0;
-}
-
 void kw_disk_watch_append(struct kw_disk_watch *watch, bool started) {
     pthread_mutex_lock(&watch->lock);
     if (started) {
-        if (watch->count == watch->cap) ring_grow(watch);
-        watch->started_ms[(watch->head + watch->count++) % watch->cap] = kw_clock_ms();
+        if (watch->count == watch->cap) {
+            watch->cap = watch->cap ? watch->cap * 2 : 16;
+            watch->started_ms = kw_realloc(watch->started_ms, watch->cap * sizeof(*watch->started_ms));
+        }
+        watch->started_ms[watch->count++] = kw_clock_ms();
     } else {
         KW_ASSERT(watch->count > 0);
-        watch->head = (watch->head + 1) % watch->cap;
         watch->count--;
+        memmove(watch->started_ms, watch->started_ms + 1, watch->count * sizeof(*watch->started_ms));
     }
     pthread_mutex_unlock(&watch->lock);
 }
 
 static void restart_timers(struct kw_disk_watch *watch, uint64_t now_ms) {
-    for (size_t i = 0; i < watch->count; i++) watch->started_ms[(watch->head + i) % watch->cap] = now_ms;
+    for (size_t i = 0; i < watch->count; i++) watch->started_ms[i] = now_ms;
 }
 
 struct stall_report {
@@ -113,7 +107,7 @@ static void *run(void *arg) {
         uint64_t now_ms = kw_clock_ms();
         if (now_ms - watch->checked_ms > 2 * interval_ms) restart_timers(watch, now_ms);
         watch->checked_ms = now_ms; /* same clock reading, so the next check detects any pause after it */
-        uint64_t age_ms = watch->count > 0 ? now_ms - watch->started_ms[watch->head] : 0;
+        uint64_t age_ms = watch->count > 0 ? now_ms - watch->started_ms[0] : 0;
         if (!watch->stop && age_ms > watch->limit_ms) exit_stalled(age_ms, watch->limit_ms);
     }
     pthread_mutex_unlock(&watch->lock);

@@ -477,7 +477,7 @@ static void test_watchdog_exits_on_stall(void **state KW_UNUSED) {
     kw_disk_close(disk);
 }
 
-/* Keeps more appends in flight than the ring's initial capacity, each finishing within the limit. */
+/* Keeps more appends in flight than the list's initial capacity, each finishing within the limit. */
 static void run_busy(struct kw_disk *disk) {
     if (kw_disk_watch(disk, BUSY_LIMIT_MS) != 0) _exit(1);
     for (unsigned i = 0; i < 40; i++) kw_disk_watch_append(&disk->watch, true);
