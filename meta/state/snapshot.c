@@ -175,10 +175,8 @@ static int load_table(struct loader *l, unsigned nth) {
 
 static int load_requests(struct loader *l) {
     struct kw_requests *requests = &l->state->requests;
-    size_t pages = kw_requests_pages(requests->added), used;
-    int rc = kw_pages_load(&requests->pages, pages, l->reader.at, kw_reader_left(&l->reader), &used);
+    int rc = kw_pages_load(&requests->pages, kw_requests_pages(requests->added), &l->reader);
     if (rc != 0) return reject(l, rc, "corrupt request history");
-    kw_reader_take(&l->reader, used);
     return kw_requests_adopt(requests) ? 0 : reject(l, KW_EPROTOCOL, "invalid request history");
 }
 

@@ -13,7 +13,6 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
 
 enum {
@@ -271,13 +270,9 @@ static int load_page(struct kw_pages *pages, struct kw_reader *reader) {
     return 0;
 }
 
-int kw_pages_load(struct kw_pages *pages, size_t count, const void *bytes, size_t len, size_t *used) {
-    struct kw_reader reader = kw_reader_of(bytes, len);
+int kw_pages_load(struct kw_pages *pages, size_t count, struct kw_reader *reader) {
     KW_ASSERT(pages->count == 0);
-    for (size_t i = 0; i < count; i++) {
-        int rc = load_page(pages, &reader);
-        if (rc != 0) return rc;
-    }
-    *used = (size_t)(reader.at - (const unsigned char *)bytes);
-    return 0;
+    int rc = 0;
+    for (size_t i = 0; rc == 0 && i < count; i++) rc = load_page(pages, reader);
+    return rc;
 }

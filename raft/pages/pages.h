@@ -6,6 +6,7 @@
  */
 #pragma once
 
+#include "raft/pages/bytes.h"
 #include "raft/pages/table.h"
 
 enum { KW_PAGE_HEADER = 16 }; /* bytes: u32 content length, u32 magic, u64 content checksum */
@@ -49,7 +50,7 @@ void kw_pages_image_pieces(const struct kw_pages_image *image, struct kw_image_p
 void kw_pages_image_deinit(struct kw_pages_image *image); /* any thread */
 
 /*
- * Loads `count` pages into an empty list and sets `*used` to the bytes consumed. Returns 0, KW_EPROTOCOL if they are
+ * Loads `count` pages into an empty list, and advances the reader past them. Returns 0, KW_EPROTOCOL if they are
  * truncated or corrupt, or KW_ENOMEM. Call kw_pages_deinit even after a failure.
  */
-int kw_pages_load(struct kw_pages *pages, size_t count, const void *bytes, size_t len, size_t *used);
+int kw_pages_load(struct kw_pages *pages, size_t count, struct kw_reader *reader);

@@ -349,8 +349,6 @@ bool kw_ptable_next(const struct kw_ptable *table, uint64_t *cursor, struct kw_p
 /* u32 magic, u32 format, u32 buckets, u32 large pages, u64 records, u64 newest version, u64 header checksum */
 enum { HEADER = 40, HEADER_SUMMED = 32, MAGIC = 0x4c42544b /* "KTBL" */, FORMAT = 1 };
 
-enum { FEW_ITEMS = 64 }; /* up to this many items per page are compared pairwise */
-
 struct kw_ptable_image {
     unsigned char header[HEADER];
     struct kw_pages_image buckets, large;
@@ -395,7 +393,8 @@ struct loader {
     unsigned char *referenced; /* owned; one flag per large page */
     size_t references;
     size_t items;
-    const char *error; /* the reason for a failure */
+    struct kw_ptable_item *records; /* owned; room for those of any one bucket */
+    const char *error;              /* the reason for a failure */
 };
 
 static bool reject(struct loader *l, const char *error) {
@@ -403,9 +402,8 @@ static bool reject(struct loader *l, const char *error) {
     return false;
 }
 
-/* Validates an item of `bucket`, and returns its record and hash. */
-static bool check_item(struct loader *l, size_t bucket, const struct item *item, struct kw_ptable_item *record,
-                       uint64_t *hash) {
+/* Validates an item of `bucket`, and returns its record. */
+static bool check_item(struct loader *l, size_t bucket, const struct item *item, struct kw_ptable_item *record) {
     *record = item->plain;
     if (item->large) {
         size_t len;
@@ -419,9 +417,9 @@ static bool check_item(struct loader *l, size_t bucket, const struct item *item,
             return reject(l, "small record on a large-record page");
         }
     }
-    *hash = key_hash(record->key, record->key_len);
-    if (item->large && *hash != item->hash) return reject(l, "reference to another key's page");
-    if (bucket_of(l->table, *hash) != bucket) return reject(l, "record in the wrong bucket");
+    uint64_t hash = key_hash(record->key, record->key_len);
+    if (item->large && hash != item->hash) return reject(l, "reference to another key's page");
+    if (bucket_of(l->table, hash) != bucket) return reject(l, "record in the wrong bucket");
     if (record->version > l->table->newest) return reject(l, "record version is ahead of the table");
     return true;
 }
@@ -431,73 +429,34 @@ static int by_key(const void *a, const void *b) {
     return kw_bytes_compare(one->key, one->key_len, other->key, other->key_len);
 }
 
-/* Returns true if a key appears twice. A page has many items only when hashes collide. */
-static bool has_duplicate(struct kw_ptable_item *records, const uint64_t *hashes, size_t count) {
-    if (count > FEW_ITEMS) {
-        qsort(records, count, sizeof(*records), by_key);
-        for (size_t i = 1; i < count; i++) {
-            if (by_key(&records[i - 1], &records[i]) == 0) return true;
-        }
-        return false;
-    }
-    for (size_t i = 1; i < count; i++) {
-        for (size_t j = 0; j < i; j++) {
-            if (hashes[i] == hashes[j] && by_key(&records[i], &records[j]) == 0) return true;
-        }
-    }
-    return false;
-}
-
-/* Counts a page's items. Returns false unless they fill it exactly. */
-static bool count_items(const unsigned char *page, size_t len, size_t *count) {
+static bool check_bucket(struct loader *l, size_t bucket) {
     struct item item;
-    size_t at = 0;
-    for (*count = 0; at < len && item_read(&item, page + at, len - at); at += item.size) (*count)++;
-    return at == len;
-}
-
-static int check_bucket(struct loader *l, size_t bucket) {
-    struct kw_ptable_item few_records[FEW_ITEMS], *records = few_records;
-    uint64_t few_hashes[FEW_ITEMS], *hashes = few_hashes;
-    size_t len, count;
+    size_t len, count = 0;
     const unsigned char *page = kw_pages_read(&l->table->buckets, bucket, &len);
-    int rc = KW_EPROTOCOL;
-
-    if (!count_items(page, len, &count)) {
-        l->error = "page with inconsistent record lengths";
-        return rc;
+    for (size_t at = 0; at < len; at += item.size) {
+        if (!item_read(&item, page + at, len - at)) return reject(l, "page with inconsistent record lengths");
+        if (!check_item(l, bucket, &item, &l->records[count++])) return false;
     }
-    if (count > FEW_ITEMS) {
-        records = kw_calloc_try(count, sizeof(*records));
-        hashes = kw_calloc_try(count, sizeof(*hashes));
-        if (!records || !hashes) {
-            rc = KW_ENOMEM;
-            goto done;
-        }
-    }
-    struct item item;
-    for (size_t at = 0, i = 0; i < count; i++, at += item.size) {
-        if (!item_read(&item, page + at, len - at) || !check_item(l, bucket, &item, &records[i], &hashes[i])) {
-            goto done;
-        }
-    }
-    if (has_duplicate(records, hashes, count)) {
-        l->error = "duplicate key";
-        goto done;
+    qsort(l->records, count, sizeof(*l->records), by_key);
+    for (size_t i = 1; i < count; i++) {
+        if (by_key(&l->records[i - 1], &l->records[i]) == 0) return reject(l, "duplicate key");
     }
     l->items += count;
     l->table->bytes += len;
-    rc = 0;
-done:
-    if (records != few_records) kw_free(records);
-    if (hashes != few_hashes) kw_free(hashes);
-    return rc;
+    return true;
 }
 
 static int check_records(struct loader *l) {
+    size_t len, longest = 0;
     for (size_t i = 0; i < l->table->buckets.count; i++) {
-        int rc = check_bucket(l, i);
-        if (rc != 0) return rc;
+        kw_pages_read(&l->table->buckets, i, &len);
+        if (len > longest) longest = len;
+    }
+    l->records = kw_calloc_try(longest / ITEM_HEADER + 1, sizeof(*l->records));
+    l->referenced = kw_calloc_try(l->table->large.count, 1);
+    if (!l->records || !l->referenced) return KW_ENOMEM;
+    for (size_t i = 0; i < l->table->buckets.count; i++) {
+        if (!check_bucket(l, i)) return KW_EPROTOCOL;
     }
     l->error = "unreferenced page";
     if (l->references != l->table->large.count) return KW_EPROTOCOL;
@@ -516,32 +475,27 @@ static int load_pages(struct loader *l, const unsigned char *bytes, size_t len, 
     }
     l->error = "table has a newer format";
     if (kw_get32(bytes + 4) != FORMAT) return KW_EUNKNOWN;
-    size_t buckets = kw_get32(bytes + 8), large = kw_get32(bytes + 12), part;
+    size_t buckets = kw_get32(bytes + 8), large = kw_get32(bytes + 12);
     table->newest = kw_get64(bytes + 24);
     table->count = (size_t)kw_get64(bytes + 16);
     l->error = "corrupt or truncated page";
     if (buckets == 0 || buckets + large > (len - HEADER) / KW_PAGE_HEADER) return KW_EPROTOCOL;
 
-    *used = HEADER;
-    int rc = kw_pages_load(&table->buckets, buckets, bytes + *used, len - *used, &part);
-    if (rc != 0) return rc;
-    *used += part;
-    rc = kw_pages_load(&table->large, large, bytes + *used, len - *used, &part);
-    if (rc != 0) return rc;
-    *used += part;
+    struct kw_reader reader = kw_reader_of(bytes + HEADER, len - HEADER);
+    int rc = kw_pages_load(&table->buckets, buckets, &reader);
+    if (rc == 0) rc = kw_pages_load(&table->large, large, &reader);
+    *used = len - kw_reader_left(&reader);
     table->mask = mask_for(buckets);
-    return 0;
+    return rc;
 }
 
 int kw_ptable_load(struct kw_ptable **out, const void *bytes, size_t len, size_t *used, char *why, size_t why_size) {
     struct loader l = {.error = ""};
     l.table = kw_calloc_try(1, sizeof(*l.table));
     int rc = l.table ? load_pages(&l, bytes, len, used) : KW_ENOMEM;
-    if (rc == 0) {
-        l.referenced = kw_calloc_try(l.table->large.count, 1);
-        rc = l.referenced ? check_records(&l) : KW_ENOMEM;
-        kw_free(l.referenced);
-    }
+    if (rc == 0) rc = check_records(&l);
+    kw_free(l.referenced);
+    kw_free(l.records);
     if (rc != 0) {
         kw_ptable_free(l.table);
         return kw_error_explain(rc, why, why_size, "%s", rc == KW_ENOMEM ? kw_error_text(rc) : l.error);
