@@ -11,6 +11,7 @@
  *
  * The encoding is canonical: adjacent runs have different owners. Lengths are validated before any allocation.
  */
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -110,6 +111,13 @@ void kw_map_encode(struct kw_str *out, const struct kw_map *map) {
     kw_map_seal(out, start);
 }
 
+static bool decode_nodes(struct kw_map *map, struct kw_reader *reader) {
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (!decode_node(&map->nodes[i], reader)) return false;
+    }
+    return true;
+}
+
 static bool decode_slots(struct kw_map *map, struct kw_reader *reader) {
     int prev_owner = -2;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT;) {
@@ -132,9 +140,7 @@ int kw_map_decode(struct kw_map **out, const void *bytes, size_t len) {
     if (!map) return KW_ENOMEM;
     map->version = kw_reader_number(&reader, 8);
     map->highest_epoch = kw_reader_number(&reader, 8);
-    bool ok = true;
-    for (unsigned i = 0; ok && i < nodes; i++) ok = decode_node(&map->nodes[i], &reader);
-    if (!ok || !decode_slots(map, &reader) || !kw_map_valid(map)) {
+    if (!decode_nodes(map, &reader) || !decode_slots(map, &reader) || !kw_map_valid(map)) {
         kw_map_unref(map);
         return KW_EPROTOCOL;
     }
@@ -159,11 +165,6 @@ enum { DIFF_FORMAT = 1 };
 
 static const char diff_magic[4] = {'K', 'W', 'M', 'D'};
 
-struct head {
-    unsigned flags, removed, changed, runs;
-    uint64_t from_version, version, highest_epoch, from_sum, sum;
-};
-
 enum { COUNTS_AT = 6 }; /* offset in the diff */
 
 /* Returns the checksum of the map's encoding, which identifies the map. */
@@ -178,12 +179,7 @@ static uint64_t map_checksum(const struct kw_map *map) {
 /* Maps each node index in `from` to its index in `to`, or -1 if removed. The caller frees the array. */
 static int *map_indexes(const struct kw_map *from, const struct kw_map *to) {
     int *new_index = kw_malloc(from->node_count * sizeof(*new_index));
-    unsigned j = 0;
-    for (unsigned i = 0; i < from->node_count; i++) {
-        while (j < to->node_count && strcmp(to->nodes[j].id, from->nodes[i].id) < 0) j++;
-        bool same = j < to->node_count && strcmp(to->nodes[j].id, from->nodes[i].id) == 0;
-        new_index[i] = same ? (int)j : -1;
-    }
+    for (unsigned i = 0; i < from->node_count; i++) new_index[i] = kw_map_find(to, from->nodes[i].id);
     return new_index;
 }
 
@@ -205,10 +201,10 @@ static unsigned write_removed(struct kw_str *out, const struct kw_map *from, con
 
 static unsigned write_changed(struct kw_str *out, const struct kw_map *from, const struct kw_map *to,
                               const int *new_index) {
-    unsigned changed = 0, i = 0;
+    unsigned changed = 0;
     for (unsigned j = 0; j < to->node_count; j++) {
-        while (i < from->node_count && new_index[i] < (int)j) i++;
-        if (i < from->node_count && new_index[i] == (int)j) {
+        int i = kw_map_find(from, to->nodes[j].id);
+        if (i >= 0) {
             struct kw_map_node was = from->nodes[i];
             was.primary_index = remap(new_index, was.primary_index);
             if (kw_map_node_equal(&was, &to->nodes[j])) continue;
@@ -274,52 +270,36 @@ bool kw_map_diff(struct kw_str *out, const struct kw_map *from, const struct kw_
 
 /* ---- applying a diff */
 
-static int read_head(struct head *head, struct kw_reader *reader) {
-    head->flags = (unsigned)kw_reader_number(reader, 1);
-    head->removed = (unsigned)kw_reader_number(reader, 2);
-    head->changed = (unsigned)kw_reader_number(reader, 2);
-    head->runs = (unsigned)kw_reader_number(reader, 2);
-    head->from_version = kw_reader_number(reader, 8);
-    head->version = kw_reader_number(reader, 8);
-    head->highest_epoch = kw_reader_number(reader, 8);
-    head->from_sum = kw_reader_number(reader, 8);
-    head->sum = kw_reader_number(reader, 8);
-    return reader->bad || head->flags != 0 ? KW_EPROTOCOL : 0;
-}
-
-/* Marks the removed nodes of `from`. Their indexes must be ascending. */
-static bool read_removed(bool *removed, const struct kw_map *from, unsigned count, struct kw_reader *reader) {
-    int before = -1;
-    for (unsigned i = 0; i < count; i++) {
-        int index = (int)kw_reader_number(reader, 2);
-        if (index <= before || index >= (int)from->node_count) return false;
-        removed[index] = true;
-        before = index;
-    }
-    return !reader->bad;
+static int by_id(const void *a, const void *b) {
+    return strcmp(((const struct kw_map_node *)a)->id, ((const struct kw_map_node *)b)->id);
 }
 
 /*
- * Merges the remaining nodes of `from` with the new and changed ones, in ID order. Sets `old` for unchanged nodes,
- * whose `primary_index` still refers to the old map.
+ * Fills `map` with the nodes of `changed`, and the other nodes of `from` with their slots. `removed` has the ascending
+ * indexes of those to leave out, and is consumed if it is valid.
  */
-static bool merge_nodes(struct kw_map *map, bool *old, const struct kw_map *from, const bool *removed,
-                        const struct kw_map_node *changed, unsigned changed_count) {
-    unsigned count = 0, capacity = map->node_count, i = 0, j = 0;
-    while (i < from->node_count || j < changed_count) {
-        int order = i == from->node_count ? 1 : j == changed_count ? -1 : strcmp(from->nodes[i].id, changed[j].id);
-        bool keep = order < 0 && !removed[i];
-        if (order <= 0 && removed[i] && order == 0) return false; /* both removed and changed */
-        if (keep || order >= 0) {
-            if (count == capacity) return false;
-            old[count] = keep;
-            map->nodes[count++] = keep ? from->nodes[i] : changed[j];
+static void merge_nodes(struct kw_map *map, const struct kw_map *from, const struct kw_map *changed,
+                        struct kw_reader *removed) {
+    memcpy(map->nodes, changed->nodes, changed->node_count * sizeof(*map->nodes));
+    map->node_count = changed->node_count;
+    for (unsigned i = 0; i < from->node_count; i++) {
+        if (kw_map_find(changed, from->nodes[i].id) >= 0) continue;
+        if (kw_reader_left(removed) > 0 && kw_get16(removed->at) == i) {
+            kw_reader_take(removed, 2);
+        } else {
+            map->nodes[map->node_count++] = from->nodes[i];
         }
-        i += order <= 0;
-        j += order >= 0;
     }
-    map->node_count = count;
-    return true;
+    qsort(map->nodes, map->node_count, sizeof(*map->nodes), by_id);
+
+    int *new_index = map_indexes(from, map);
+    for (unsigned i = 0; i < from->node_count; i++) {
+        if (new_index[i] >= 0 && kw_map_find(changed, from->nodes[i].id) < 0)
+            map->nodes[new_index[i]].primary_index = remap(new_index, from->nodes[i].primary_index);
+    }
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
+        map->owner[slot] = (int16_t)remap(new_index, from->owner[slot]);
+    kw_free(new_index);
 }
 
 static bool read_runs(struct kw_map *map, unsigned count, struct kw_reader *reader) {
@@ -332,61 +312,39 @@ static bool read_runs(struct kw_map *map, unsigned count, struct kw_reader *read
     return !reader->bad && kw_reader_left(reader) == 0;
 }
 
-/* Temporary arrays for applying a diff. */
-struct scratch {
-    bool *removed, *old;
-    struct kw_map_node *changed;
-    int *new_index;
-};
-
-static bool apply_diff(struct kw_map *map, const struct kw_map *from, const struct head *head, struct scratch *s,
-                       struct kw_reader *reader) {
-    if (!read_removed(s->removed, from, head->removed, reader)) return false;
-    for (unsigned i = 0; i < head->changed; i++) {
-        if (!decode_node(&s->changed[i], reader)) return false;
-    }
-    if (!merge_nodes(map, s->old, from, s->removed, s->changed, head->changed)) return false;
-    s->new_index = map_indexes(from, map);
-    for (unsigned i = 0; i < map->node_count; i++) {
-        if (s->old[i]) map->nodes[i].primary_index = remap(s->new_index, map->nodes[i].primary_index);
-    }
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        map->owner[slot] = (int16_t)remap(s->new_index, from->owner[slot]);
-    }
-    return read_runs(map, head->runs, reader) && kw_map_valid(map);
-}
-
-static int patch(struct kw_map **out, const struct kw_map *from, const struct head *head, struct kw_reader *reader) {
-    unsigned capacity = from->node_count + head->changed;
-    struct kw_map *map = kw_map_new_try(capacity);
-    struct scratch s = {kw_calloc_try(from->node_count, sizeof(*s.removed)), kw_calloc_try(capacity, sizeof(*s.old)),
-                        kw_calloc_try(head->changed, sizeof(*s.changed)), NULL};
-    int rc = KW_ENOMEM;
-
-    if (map && s.removed && s.old && s.changed) {
-        map->version = head->version;
-        map->highest_epoch = head->highest_epoch;
-        rc = apply_diff(map, from, head, &s, reader) && map_checksum(map) == head->sum ? 0 : KW_EPROTOCOL;
-    }
-    kw_free(s.removed);
-    kw_free(s.old);
-    kw_free(s.changed);
-    kw_free(s.new_index);
-    if (rc != 0) {
-        kw_map_unref(map);
-        return rc;
-    }
-    *out = map;
-    return 0;
+/* Decodes the removed nodes, and the new or changed ones into `changed`. Returns false if malformed. */
+static bool patch_nodes(struct kw_map *map, const struct kw_map *from, size_t removed_count, struct kw_map *changed,
+                        struct kw_reader *reader) {
+    const unsigned char *indexes = kw_reader_take(reader, 2 * removed_count);
+    if (!indexes || !decode_nodes(changed, reader)) return false;
+    struct kw_reader removed = kw_reader_of(indexes, 2 * removed_count);
+    merge_nodes(map, from, changed, &removed);
+    return kw_reader_left(&removed) == 0;
 }
 
 int kw_map_patch(struct kw_map **out, const struct kw_map *from, const void *bytes, size_t len) {
     struct kw_reader reader;
-    struct head head;
     int rc = open_sealed(&reader, bytes, len, diff_magic, DIFF_FORMAT);
-    if (rc == 0) rc = read_head(&head, &reader);
     if (rc != 0) return rc;
-    if (head.from_version != from->version || head.from_sum != map_checksum(from)) return KW_EINVALID;
-    if (head.changed > kw_reader_left(&reader) / KW_MAP_NODE_BYTES) return KW_EPROTOCOL;
-    return patch(out, from, &head, &reader);
+    unsigned flags = (unsigned)kw_reader_number(&reader, 1), removed_count = (unsigned)kw_reader_number(&reader, 2);
+    unsigned changed_count = (unsigned)kw_reader_number(&reader, 2), runs = (unsigned)kw_reader_number(&reader, 2);
+    uint64_t from_version = kw_reader_number(&reader, 8), version = kw_reader_number(&reader, 8);
+    uint64_t highest_epoch = kw_reader_number(&reader, 8);
+    uint64_t from_sum = kw_reader_number(&reader, 8), sum = kw_reader_number(&reader, 8);
+    if (reader.bad || flags != 0) return KW_EPROTOCOL;
+    if (from_version != from->version || from_sum != map_checksum(from)) return KW_EINVALID;
+    if (changed_count > kw_reader_left(&reader) / KW_MAP_NODE_BYTES) return KW_EPROTOCOL;
+
+    struct kw_map *changed = kw_map_new_try(changed_count), *map = kw_map_new_try(from->node_count + changed_count);
+    rc = KW_ENOMEM;
+    if (changed && map) {
+        map->version = version;
+        map->highest_epoch = highest_epoch;
+        bool decoded = patch_nodes(map, from, removed_count, changed, &reader) && read_runs(map, runs, &reader);
+        rc = decoded && kw_map_valid(map) && map_checksum(map) == sum ? 0 : KW_EPROTOCOL;
+    }
+    if (rc == 0) *out = kw_map_ref(map);
+    kw_map_unref(map);
+    kw_map_unref(changed);
+    return rc;
 }

@@ -560,7 +560,7 @@ static void test_out_of_memory_leaks_nothing(void **state) {
     kw_alloc_fail_nth(0);
     assert_same(read, to);
     assert_int_equal(decode_failures, 3); /* includes the successful attempt */
-    assert_int_equal(patch_failures, 6);
+    assert_int_equal(patch_failures, 5);
     kw_map_unref(read);
     kw_map_unref(from);
     kw_map_unref(to);
