@@ -24,8 +24,6 @@ bool kw_api_stream_image(struct kw_api_session *session);
 /* ---- dispatch.c */
 /* Runs a request. Returns false if it must wait for all earlier replies. */
 bool kw_api_run(struct kw_api_session *session, const struct kw_arg *argv, size_t argc);
-/* Sets call->command and the arguments that follow its name. */
-void kw_api_call_bind(struct kw_api_call *call, const struct kw_api_command *row);
 
 /* ---- pending.c */
 /* Sends the complete replies at the head of the queue. */

@@ -89,40 +89,18 @@ void kw_api_result_error(struct kw_str *out, const struct kw_record_result *resu
 
 /* ---- calls that run later */
 
+/* The saved call may run only while its client is connected. */
 static struct kw_api_pending *save_call(struct kw_api_call *call) {
     struct kw_api_pending *pending = kw_api_pending_new(call->session, call->argv, call->argc);
-    pending->command = call->command;
-    pending->user = call->user;
-    pending->has_id = call->has_id;
-    memcpy(pending->request_id, call->request_id, KW_REQUEST_ID_SIZE);
+    pending->call = *call;
+    pending->call.argv = pending->argv;
+    pending->call.args = pending->argv + (call->args - call->argv);
+    pending->call.out = &pending->reply;
     call->pending = pending;
     return pending;
 }
 
-static struct kw_api_call saved_call(struct kw_api_pending *pending) {
-    struct kw_api_call call = {
-        .api = pending->api,
-        .session = pending->session,
-        .argv = pending->argv,
-        .argc = pending->argc,
-        .resp = pending->resp,
-        .user = pending->user,
-        .has_id = pending->has_id,
-        .out = &pending->reply,
-    };
-    memcpy(call.request_id, pending->request_id, KW_REQUEST_ID_SIZE);
-    kw_api_call_bind(&call, pending->command);
-    return call;
-}
-
 /* ---- reads */
-
-static void run_read(struct kw_api_pending *pending, bool linear) {
-    struct kw_api_call call = saved_call(pending);
-    call.linear = linear;
-    call.pending = pending;
-    pending->command->run(&call);
-}
 
 /* Records the outcome only. The reply is built when it is next in order and the output has capacity. */
 static void on_read(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
@@ -138,9 +116,11 @@ void kw_api_run_deferred_read(struct kw_api_pending *pending) {
     bool local = !pending->require_linear && code != KW_ECLOSED && code != KW_ELIMIT;
     pending->read_due = false;
     if (code == 0 || local) {
-        run_read(pending, code == 0);
+        pending->call.linear = code == 0;
+        pending->call.pending = pending;
+        pending->call.command->run(&pending->call);
     } else {
-        bool locks = pending->command->flags & KW_API_LOCKS;
+        bool locks = pending->call.command->flags & KW_API_LOCKS;
         if (code == KW_ECLOSED) code = KW_ENOTLEADER;
         (locks ? kw_api_lock_error : kw_api_raft_error)(pending->api, &pending->reply, code);
     }
@@ -183,12 +163,10 @@ struct kw_api_pending *kw_api_defer_with(struct kw_api_call *call, void *data, v
 
 void kw_api_on_submitted(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_api_pending *pending = ctx;
-    if (pending->session) {
-        if (code) {
-            kw_api_raft_error(pending->api, &pending->reply, code);
-        } else {
-            pending->on_result(pending, result);
-        }
+    if (pending->session && code) {
+        kw_api_raft_error(pending->api, &pending->reply, code);
+    } else if (pending->session) {
+        pending->on_result(pending, result);
     }
     kw_api_pending_done(pending);
 }
@@ -208,12 +186,11 @@ void kw_api_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_ap
 
 static void run_write(struct kw_api_pending *pending) {
     const struct kw_meta_state *state = kw_api_state(pending->api);
-    const struct kw_api_call first = saved_call(pending);
-    struct kw_api_call call = first;
+    struct kw_api_call call = pending->call;
     call.reserved = pending;
     /* A conflict is cached under its request ID, so each run takes the next ID. A resent request finds the same one. */
     for (unsigned nth = 1; call.has_id && kw_meta_state_has_conflict(state, call.request_id); nth++) {
-        kw_api_request_id(call.request_id, &first, nth);
+        kw_api_request_id(call.request_id, &pending->call, nth);
     }
     call.command->run(&call);
     if (!call.pending) kw_api_pending_done(pending);

@@ -143,6 +143,24 @@ struct kw_api_session {
     struct kw_table tags;   /* pending replies by tag; replaces the queue */
 };
 
+struct kw_api_call {
+    struct kw_api *api;
+    struct kw_api_session *session;
+    const struct kw_api_command *command;
+    const struct kw_arg *argv; /* includes the command name; borrowed for the call */
+    size_t argc;
+    const struct kw_arg *args; /* the arguments after the command name */
+    size_t arg_count;
+    int resp;
+    uint64_t user; /* from KEYWAY AS: identifies the ACL user; 0: an administrator */
+    bool linear;   /* confirmed by the quorum */
+    bool has_id;
+    unsigned char request_id[KW_REQUEST_ID_SIZE];
+    struct kw_str *out;              /* the reply */
+    struct kw_api_pending *pending;  /* set for a deferred reply or a confirmed read */
+    struct kw_api_pending *reserved; /* KW_API_RERUN: the reply that all runs share; otherwise NULL */
+};
+
 typedef void kw_api_result_fn(struct kw_api_pending *pending, const struct kw_record_result *result);
 
 /* A deferred reply. It holds the request's position in the session's reply order. */
@@ -165,36 +183,14 @@ struct kw_api_pending {
     void (*free_data)(void *data);
     void (*on_client_left)(struct kw_api_pending *pending); /* optional; runs if the client disconnects first */
     /* The call to run later: a read after its confirmation, or a write after a conflict. */
-    const struct kw_api_command *command;
-    uint64_t user; /* as in struct kw_api_call, like the request ID */
-    bool has_id;
-    unsigned char request_id[KW_REQUEST_ID_SIZE];
+    struct kw_api_call call;
     bool require_linear;
     bool read_due; /* confirmation finished (see `code`), but the read has not run */
     /* Large replies: a snapshot image, streamed as the client reads. */
     struct kw_meta_image *image; /* owned */
     size_t piece, piece_off;
     bool streaming;
-    size_t argc;
     struct kw_arg argv[];
-};
-
-struct kw_api_call {
-    struct kw_api *api;
-    struct kw_api_session *session;
-    const struct kw_api_command *command;
-    const struct kw_arg *argv; /* includes the command name; borrowed for the call */
-    size_t argc;
-    const struct kw_arg *args; /* the arguments after the command name */
-    size_t arg_count;
-    int resp;
-    uint64_t user; /* from KEYWAY AS: identifies the ACL user; 0: an administrator */
-    bool linear;   /* confirmed by the quorum */
-    bool has_id;
-    unsigned char request_id[KW_REQUEST_ID_SIZE];
-    struct kw_str *out;              /* the reply */
-    struct kw_api_pending *pending;  /* set for a deferred reply or a confirmed read */
-    struct kw_api_pending *reserved; /* KW_API_RERUN: the reply that all runs share; otherwise NULL */
 };
 
 struct kw_api {

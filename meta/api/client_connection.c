@@ -105,41 +105,34 @@ static bool run_frame(struct kw_api_session *session, const char *base) {
     return kw_api_run(session, api->argv, parse->argc);
 }
 
-/* Parses and runs one request. Returns false if no further progress is possible for now. */
-static bool process_request(struct kw_api_session *session, const char *base, size_t len, size_t *used) {
+/* Parses and runs one request. Returns its length, or 0 if no further progress is possible for now. */
+static size_t process_request(struct kw_api_session *session, const char *base, size_t len) {
     struct kw_request_limits limits = limits_of(session);
     struct kw_request_parse *parse = &session->parse;
     switch (kw_request_parse(parse, &limits, base, len)) {
-    case KW_REQUEST_COMPLETE:
-        session->held = !run_frame(session, base);
-        *used = session->held ? 0 : parse->frame_len;
-        break;
-    case KW_REQUEST_EMPTY: *used = parse->frame_len; break;
-    case KW_REQUEST_ERROR:
-        protocol_error(session, parse->error);
-        *used = len;
-        return false;
+    case KW_REQUEST_COMPLETE: session->held = !run_frame(session, base); break;
+    case KW_REQUEST_EMPTY: break;
+    case KW_REQUEST_ERROR: protocol_error(session, parse->error); return 0;
     case KW_REQUEST_NOMEM:
         kw_log(KW_LOG_WARNING, "Closed %s: out of memory for its request. Free or add memory on this host.",
                kw_api_session_describe(session));
         kw_api_close_session(session);
-        return false;
+        return 0;
     case KW_REQUEST_BIG: /* unreachable: big_min is SIZE_MAX */
-    case KW_REQUEST_MORE: return false;
+    case KW_REQUEST_MORE: return 0;
     }
+    size_t used = session->held ? 0 : parse->frame_len;
     kw_request_parse_reset(parse);
-    return !session->held;
+    return used;
 }
 
 /* Returns how many bytes were consumed. */
 static size_t process_input(struct kw_api_session *session, const char *base, size_t len) {
     size_t at = 0;
-    while (at < len && !session->closing && !session->close_after_reply) {
-        if (must_pause(session)) break;
-        size_t used = 0;
-        bool more = process_request(session, base + at, len - at, &used);
+    while (at < len && !session->closing && !session->close_after_reply && !must_pause(session)) {
+        size_t used = process_request(session, base + at, len - at);
+        if (used == 0) break;
         at += used;
-        if (!more) break;
     }
     return session->close_after_reply ? len : at;
 }
@@ -161,12 +154,6 @@ static void query_buf_free(struct kw_api_session *session) {
     kw_free(session->query_buf);
     session->query_buf = NULL;
     session->query_len = session->query_cap = 0;
-}
-
-static void close_oversized(struct kw_api_session *session) {
-    kw_log(KW_LOG_WARNING, "Closed %s: its request is too large. Split it into smaller requests.",
-           kw_api_session_describe(session));
-    kw_api_close_session(session);
 }
 
 static void process_buffered(struct kw_api_session *session) {
@@ -214,7 +201,9 @@ static void on_read(struct kw_stream *stream, size_t len) {
     bool fits = process_read(session, len);
     if (session->closing) return;
     if (!fits) {
-        close_oversized(session);
+        kw_log(KW_LOG_WARNING, "Closed %s: its request is too large. Split it into smaller requests.",
+               kw_api_session_describe(session));
+        kw_api_close_session(session);
     } else if (session->held || must_pause(session)) {
         session->paused = true;
         kw_stream_read(&session->stream, false);
@@ -302,12 +291,9 @@ bool kw_api_stream_image(struct kw_api_session *session) {
     size_t count;
     const struct kw_image_piece *pieces = kw_meta_image_pieces(pending->image, &count);
     if (!pending->streaming) {
-        struct kw_str head = {0};
-        kw_str_printf(&head, "$%zu\r\n", kw_meta_image_bytes(pending->image));
+        char head[KW_RESP_HEADER_MAX];
         pending->streaming = true;
-        bool ok = kw_api_send(session, head.data, head.len);
-        kw_str_deinit(&head);
-        if (!ok) return false;
+        if (!kw_api_send(session, head, kw_resp_header(head, '$', kw_meta_image_bytes(pending->image)))) return false;
     }
     while (pending->piece < count) {
         if (kw_api_unsent_bytes(session) >= KW_API_OUT_HIGH) return false;
@@ -325,15 +311,11 @@ bool kw_api_stream_image(struct kw_api_session *session) {
     return kw_api_send(session, "\r\n", 2);
 }
 
-static void write_out(struct kw_api_session *session) {
+static void flush_session(struct kw_api_session *session) {
     size_t before = session->out.bytes;
     int err = kw_stream_flush(&session->stream, &session->out, session->api->pool);
     session->api->bytes_out += before - session->out.bytes;
     if (err) kw_api_close_session(session);
-}
-
-static void flush_session(struct kw_api_session *session) {
-    write_out(session);
     if (session->closing) return;
     if (kw_api_unsent_bytes(session) < KW_API_OUT_HIGH) {
         if (session->head && session->head->done) kw_api_pending_advance(session);

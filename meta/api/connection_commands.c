@@ -13,8 +13,6 @@
 
 /* ---- CLIENT */
 
-enum { ADDR_MAX = 80 };
-
 static void set_text(char **field, const struct kw_arg *value) {
     kw_free(*field);
     *field = value->len ? kw_strndup(value->data, value->len) : NULL;
@@ -75,15 +73,12 @@ static void handle_client_flag(struct kw_api_call *call) {
 static void describe(const struct kw_api_session *session, struct kw_str *out) {
     struct sockaddr_storage peer = kw_stream_peer(&session->stream), local = kw_stream_local(&session->stream);
     int fd = kw_stream_fd(&session->stream);
-    char peer_text[ADDR_MAX], local_text[ADDR_MAX], flags[4];
+    char peer_text[KW_ADDRESS_TEXT_SIZE], local_text[KW_ADDRESS_TEXT_SIZE];
     uint64_t now = uv_now(session->api->loop);
-    kw_address_print((const struct sockaddr *)&peer, peer_text, ADDR_MAX);
-    kw_address_print((const struct sockaddr *)&local, local_text, ADDR_MAX);
-    snprintf(flags, sizeof(flags), "%s%s",
-             session->watch.active ? "P"
-             : session->no_evict   ? ""
-                                   : "N",
-             session->no_evict ? "e" : "");
+    kw_address_print((const struct sockaddr *)&peer, peer_text, KW_ADDRESS_TEXT_SIZE);
+    kw_address_print((const struct sockaddr *)&local, local_text, KW_ADDRESS_TEXT_SIZE);
+    const char *flags = session->no_evict ? "e" : "N";
+    if (session->watch.active) flags = session->no_evict ? "Pe" : "P";
     kw_str_printf(out, "id=%llu addr=%s laddr=%s fd=%d name=%s age=%llu idle=%llu flags=%s db=0 sub=%d psub=0 ssub=0 ",
                   (unsigned long long)session->id, peer_text, local_text, fd, session->name ? session->name : "",
                   (unsigned long long)(now - session->since_ms) / 1000,
@@ -183,7 +178,7 @@ bool kw_api_secret_equals(const char *secret, const struct kw_arg *given) {
 }
 
 bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password) {
-    bool ok = user->len == 7 && memcmp(user->data, "default", 7) == 0;
+    bool ok = kw_arg_equals(*user, "default");
     if (kw_api_needs_secret(api)) {
         const char *alternate = api->options.settings->alternate_secret;
         bool other = alternate && alternate[0] && kw_api_secret_equals(alternate, password);

@@ -1,4 +1,5 @@
 /* Finds the command for a request in the merged table of all features, validates the request, and runs the handler. */
+#include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -80,14 +81,6 @@ static size_t name_argc(const struct kw_api_command *command) {
     return count;
 }
 
-void kw_api_call_bind(struct kw_api_call *call, const struct kw_api_command *command) {
-    size_t name_args = name_argc(command);
-    KW_ASSERT(call->argc >= name_args);
-    call->command = command;
-    call->args = call->argv + name_args;
-    call->arg_count = call->argc - name_args;
-}
-
 /* ---- errors, worded as in Redis */
 
 static void reply_unknown_command(struct kw_api_call *call) {
@@ -107,10 +100,7 @@ static void reply_unknown_subcommand(struct kw_api_call *call, const struct kw_a
     char name[NAME_MAX_LEN];
     size_t len = strcspn(group->name, "|");
     KW_ASSERT(len < sizeof(name));
-    for (size_t i = 0; i < len; i++) {
-        char c = group->name[i];
-        name[i] = (char)(c >= 'a' && c <= 'z' ? c - 'a' + 'A' : c);
-    }
+    for (size_t i = 0; i < len; i++) name[i] = (char)toupper((unsigned char)group->name[i]);
     kw_str_resp_error(call->out, "ERR unknown subcommand '%.*s'. Try %.*s HELP.", kw_api_echo_len(subcommand),
                       subcommand->data, (int)len, name);
 }
@@ -166,9 +156,11 @@ bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *cal
         reply_unknown_command(call);
         return false;
     }
+    size_t name_args = name_argc(command);
+    KW_ASSERT(call->argc >= name_args);
     /* A parent that requires arguments of its own takes any other word as one. */
-    bool takes_args = command->kind != KW_API_GROUP && !arity_matches(command, name_argc(command));
-    if (call->argc > name_argc(command) && has_subcommands(command) && !takes_args) {
+    bool takes_args = command->kind != KW_API_GROUP && !arity_matches(command, name_args);
+    if (call->argc > name_args && has_subcommands(command) && !takes_args) {
         reply_unknown_subcommand(call, command);
         return false;
     }
@@ -182,7 +174,9 @@ bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *cal
     if (call->has_id && (command->kind != KW_API_WRITE || (command->flags & KW_API_NO_ID))) {
         return KW_API_REJECT(call->out, "ERR '%s' does not accept a request ID", command->name);
     }
-    kw_api_call_bind(call, command);
+    call->command = command;
+    call->args = call->argv + name_args;
+    call->arg_count = call->argc - name_args;
     return true;
 }
 
@@ -216,33 +210,26 @@ bool kw_api_run(struct kw_api_session *session, const struct kw_arg *argv, size_
         argv++;
         argc--;
     }
-    struct kw_str out = api->scratch;
-    api->scratch = (struct kw_str){0};
-    kw_str_clear(&out);
+    struct kw_str *out = &api->scratch;
+    kw_str_clear(out);
     struct kw_api_call call = {
-        .api = api, .session = session, .argv = argv, .argc = argc, .resp = session->resp, .out = &out};
-    bool require_linear = false, waits = false;
+        .api = api, .session = session, .argv = argv, .argc = argc, .resp = session->resp, .out = out};
+    bool require_linear = false;
     bool known = kw_api_resolve(&api->table, &call, &require_linear) && (!session->tagged || prepare_tagged(&call));
     if (!session->authenticated && !(known && (call.command->flags & KW_API_NO_AUTH))) {
         /* Clients that are not authenticated do not learn which commands exist. */
-        kw_str_clear(&out);
-        kw_str_resp_error(&out, "NOAUTH Authentication required.");
+        kw_str_clear(out);
+        kw_str_resp_error(out, "NOAUTH Authentication required.");
     } else if (!api->raft_node) {
-        kw_str_clear(&out);
-        kw_str_resp_error(&out, "LOADING keyway-meta is starting or stopping");
+        kw_str_clear(out);
+        kw_str_resp_error(out, "LOADING keyway-meta is starting or stopping");
     } else if (known) {
-        waits = (call.command->flags & KW_API_BARRIER) && session->head;
-        if (!waits) {
-            session->last = call.command;
-            run_command(&call, require_linear);
-        }
+        if ((call.command->flags & KW_API_BARRIER) && session->head) return false;
+        session->last = call.command;
+        run_command(&call, require_linear);
     }
-    if (!waits) {
-        api->commands++;
-        if (!call.pending && out.len && !session->closing) kw_api_reply(session, &out);
-    }
-    if (out.cap > KW_API_READ_SIZE) kw_str_deinit(&out);
-    kw_str_deinit(&api->scratch);
-    api->scratch = out;
-    return !waits;
+    api->commands++;
+    if (!call.pending && out->len && !session->closing) kw_api_reply(session, out);
+    if (out->cap > KW_API_READ_SIZE) kw_str_deinit(out);
+    return true;
 }

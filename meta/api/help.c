@@ -1,4 +1,5 @@
 /* COMMAND and the HELP subcommands, which are generated from the command table. */
+#include <ctype.h>
 #include <string.h>
 
 #include "meta/api/call.h"
@@ -58,17 +59,9 @@ static void handle_command_info(struct kw_api_call *call) {
     }
 }
 
-static void append_usage(struct kw_str *line, const struct kw_api_command *row) {
-    for (const char *c = strchr(row->name, '|') + 1; *c; c++) {
-        char upper = (char)(*c >= 'a' && *c <= 'z' ? *c - 'a' + 'A' : *c == '|' ? ' ' : *c);
-        kw_str_append(line, &upper, 1);
-    }
-    if (row->args[0]) kw_str_printf(line, " %s", row->args);
-}
-
-static bool in_help(const struct kw_api_command *row, const char *name) {
-    size_t group = strcspn(name, "|") + 1;
-    return row->help && strncmp(row->name, name, group) == 0;
+/* Appends a part of a command's name in uppercase, with spaces between its words. */
+static void append_name(struct kw_str *out, const char *name, size_t len) {
+    for (size_t i = 0; i < len; i++) kw_str_printf(out, "%c", name[i] == '|' ? ' ' : toupper((unsigned char)name[i]));
 }
 
 /* Lists the subcommands of the top-level command that HELP was sent to. */
@@ -82,24 +75,21 @@ static void handle_help(struct kw_api_call *call) {
     };
     const char *name = call->command->name;
     bool keyway = strncmp(name, "keyway|", 7) == 0;
-    size_t shown = 0;
-    for (size_t i = 0; i < table->count; i++) shown += in_help(&table->entries[i], name);
-    struct kw_str line = {0};
-    for (const char *c = name; *c != '|'; c++) kw_str_printf(&line, "%c", *c - 'a' + 'A');
-    kw_str_append_text(&line, " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-    kw_str_resp_array(call->out, 1 + (keyway ? KW_ARRAY_LEN(prefixes) : 0) + shown * 2);
-    kw_str_resp_simple(call->out, line.data);
-    for (size_t i = 0; keyway && i < KW_ARRAY_LEN(prefixes); i++) kw_str_resp_simple(call->out, prefixes[i]);
-    for (size_t i = 0; i < table->count; i++) {
-        if (!in_help(&table->entries[i], name)) continue;
-        kw_str_clear(&line);
-        append_usage(&line, &table->entries[i]);
-        kw_str_resp_simple(call->out, line.data);
-        kw_str_clear(&line);
-        kw_str_printf(&line, "    %s", table->entries[i].help);
-        kw_str_resp_simple(call->out, line.data);
+    size_t group_len = strcspn(name, "|") + 1;
+    struct kw_api_list lines = {.count = 1};
+    kw_str_append_text(&lines.items, "+");
+    append_name(&lines.items, name, group_len);
+    kw_str_append_text(&lines.items, "<subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n");
+    for (size_t i = 0; keyway && i < KW_ARRAY_LEN(prefixes); i++, lines.count++)
+        kw_str_resp_simple(&lines.items, prefixes[i]);
+    for (const struct kw_api_command *row = table->entries; row < table->entries + table->count; row++) {
+        if (!row->help || strncmp(row->name, name, group_len) != 0) continue;
+        kw_str_append_text(&lines.items, "+");
+        append_name(&lines.items, row->name + group_len, strlen(row->name) - group_len);
+        kw_str_printf(&lines.items, "%s%s\r\n+    %s\r\n", row->args[0] ? " " : "", row->args, row->help);
+        lines.count += 2;
     }
-    kw_str_deinit(&line);
+    kw_api_list_write(&lines, call->out);
 }
 
 /* clang-format off */

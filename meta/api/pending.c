@@ -121,7 +121,6 @@ struct kw_api_pending *kw_api_pending_new(struct kw_api_session *session, const 
     for (size_t i = 0; i < argc; i++) bytes += argv[i].len;
     struct kw_api_pending *pending = kw_calloc(1, sizeof(*pending) + argc * sizeof(pending->argv[0]) + bytes);
     char *at = (char *)&pending->argv[argc];
-    pending->argc = argc;
     for (size_t i = 0; i < argc; i++) {
         if (argv[i].len) memcpy(at, argv[i].data, argv[i].len);
         pending->argv[i] = (struct kw_arg){at, argv[i].len};
@@ -135,18 +134,16 @@ static void count_error(const struct kw_api_pending *pending) {
     if (pending->reply.len && pending->reply.data[0] == '-') pending->api->errors++;
 }
 
-static void run_read(struct kw_api_pending *pending) {
-    kw_api_run_deferred_read(pending);
-    pending->session->held_bytes += pending->reply.len;
-    count_error(pending);
-}
-
 void kw_api_pending_advance(struct kw_api_session *session) {
     while (!session->closing && session->head && session->head->done) {
         struct kw_api_pending *pending = session->head;
         /* Backpressure: reads and images resume when the client has drained its output. */
         if (pending->read_due && kw_api_unsent_bytes(session) >= KW_API_OUT_HIGH) return;
-        if (pending->read_due) run_read(pending);
+        if (pending->read_due) {
+            kw_api_run_deferred_read(pending);
+            session->held_bytes += pending->reply.len;
+            count_error(pending);
+        }
         if (pending->image && !kw_api_stream_image(session)) return;
         session->head = pending->next;
         if (!session->head) session->tail = NULL;
