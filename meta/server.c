@@ -159,9 +159,8 @@ static void stop(void *ctx) {
     kw_systemd_notify("STOPPING=1");
     kw_api_stop_accepting(server->api);
     uv_timer_start(&server->transfer_timer, on_transfer_timer, TRANSFER_TIMEOUT_MS, 0);
-    bool leads = kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER;
-    int err = leads ? kw_raft_node_transfer(server->raft_node, 0, on_transferred, server) : KW_ENOTLEADER;
-    if (err) uv_timer_start(&server->transfer_timer, on_transfer_timer, 0, 0);
+    if (kw_raft_node_transfer(server->raft_node, 0, on_transferred, server) != 0)
+        uv_timer_start(&server->transfer_timer, on_transfer_timer, 0, 0);
 }
 
 static void on_signal(void *ctx, const char *name) {
@@ -262,27 +261,15 @@ static void log_ready(const struct kw_meta_settings *settings) {
            settings->port ? settings->port : settings->tls.port);
 }
 
-/* Opens the API, the Raft node and the metrics port. Returns 0 or an exit code. */
-static int open_all(struct kw_meta_server *server) {
-    const struct kw_meta_settings *settings = server->settings;
-    char why[WHY_SIZE] = "";
-    if (kw_meta_settings_check(settings, &server->identity, why, sizeof(why)) || start_tls(server, why, sizeof(why)) ||
-        open_api(server, why, sizeof(why))) {
-        report_fatal(settings, why);
+/* Opens the API, the Raft node and the metrics port. Returns 0, or an exit code with the reason in `why`. */
+static int open_all(struct kw_meta_server *server, char *why, size_t why_size) {
+    if (kw_meta_settings_check(server->settings, &server->identity, why, why_size) ||
+        start_tls(server, why, why_size) || open_api(server, why, why_size))
         return KW_META_EXIT_CONFIG;
-    }
-    int err = open_raft_node(server, why, sizeof(why));
-    if (err) {
-        report_fatal(settings, why);
-        return err == KW_EIO ? KW_META_EXIT_CONFIG : KW_META_EXIT_DATA_DIR;
-    }
+    int err = open_raft_node(server, why, why_size);
+    if (err) return err == KW_EIO ? KW_META_EXIT_CONFIG : KW_META_EXIT_DATA_DIR;
     /* Open this last, so that its default cannot take a port that is configured for something else. */
-    if (kw_api_open_site(server->api, why, sizeof(why))) {
-        report_fatal(settings, why);
-        return KW_META_EXIT_CONFIG;
-    }
-    kw_pidfile_write(settings->daemon.pidfile);
-    return 0;
+    return kw_api_open_site(server->api, why, why_size) ? KW_META_EXIT_CONFIG : 0;
 }
 
 static bool proxies_are_fenced(void *ctx, uint64_t version) {
@@ -353,15 +340,19 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     server->cfg = cfg;
     server->settings = settings;
     uv_loop_init(&server->loop);
-    uv_loop_configure(&server->loop, UV_METRICS_IDLE_TIME);
     server->signals = (struct kw_daemon_signals){.cfg = cfg, .stop = on_signal, .ctx = server};
     kw_daemon_signals_start(&server->signals, &server->loop);
     uv_timer_init(&server->loop, &server->transfer_timer);
     server->transfer_timer.data = server;
     settings->maxclients = kw_descriptors_fit(settings->maxclients, RESERVED_FDS).clients;
     kw_config_bind(cfg, server);
-    int code = open_all(server);
-    if (code) return code; /* no cleanup; the process exits */
+    char why[WHY_SIZE] = "";
+    int code = open_all(server, why, sizeof(why));
+    if (code) {
+        report_fatal(settings, why);
+        return code; /* no cleanup; the process exits */
+    }
+    kw_pidfile_write(settings->daemon.pidfile);
     start_leader_work(server);
     kw_api_start(server->api, server->raft_node, server->observer, server->failover, server->leases, server->migration);
     on_role(server);

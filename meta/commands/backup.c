@@ -57,7 +57,6 @@ static void on_part(void *ctx, int code, const struct kw_record_result *result);
 static bool submit_part(struct kw_api_pending *pending) {
     struct restore *restore = pending->data;
     struct kw_record record = {0};
-    kw_str_clear(&restore->scratch);
     if (!kw_meta_restore_part(&record, &restore->scratch, restore->bytes, restore->len, restore->next)) return false;
     if (restore->merge) record.type = KW_RECORD_MERGE;
     kw_api_request_id(record.request_id, &restore->origin, restore->next++);

@@ -82,24 +82,17 @@ static void write_proxies(struct kw_api_call *call, const struct kw_ptable_item 
     const struct kw_ptable *proxies = kw_api_table(call->api, KW_META_PROXIES);
     struct kw_ptable_item proxy;
     struct kw_api_list list = {0};
-    struct kw_str line = {0};
     for (uint64_t cursor = 0; kw_ptable_next(proxies, &cursor, &proxy);) {
         struct kw_arg address = kw_api_proxy_address(&proxy);
         bool applied = false;
         struct kw_arg report = find_report(&proxy, setting, &applied);
         if (applied != want_applied) continue;
-        const char *why = report.len ? memchr(report.data, ' ', report.len) : NULL;
-        kw_str_clear(&line);
-        kw_str_append(&line, address.data, address.len);
-        if (why) {
-            kw_str_printf(&line, ":%.*s", (int)(report.data + report.len - why), why);
-        } else if (!applied) {
-            kw_str_append_text(&line, ": no response yet");
-        }
-        kw_api_list_add(&list, line.data, line.len);
+        (void)kw_arg_cut(&report, ' '); /* leaves the reason */
+        if (report.len == 0 && !applied) report = kw_arg_of("no response yet");
+        kw_api_list_printf(&list, "%.*s%s%.*s", (int)address.len, address.data, report.len ? ": " : "", (int)report.len,
+                           report.data);
     }
     kw_api_list_write(&list, call->out);
-    kw_str_deinit(&line);
 }
 
 static void describe(struct kw_api_call *call, const struct kw_ptable_item *setting) {

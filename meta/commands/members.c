@@ -15,9 +15,12 @@ static bool parse_id(struct kw_api_call *call, const struct kw_arg *arg, uint64_
     return KW_API_REJECT(call->out, "ERR the metadata node ID must be a positive integer");
 }
 
-static bool require_member(struct kw_api_call *call, const struct kw_raft_node_stats *stats, uint64_t id) {
-    for (unsigned i = 0; i < stats->member_count; i++) {
-        if (stats->members[i].peer.id == id) return true;
+/* Call it on the leader, because only its member list is current. */
+static bool require_member(struct kw_api_call *call, uint64_t id) {
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(call->api->raft_node, &stats);
+    for (unsigned i = 0; i < stats.member_count; i++) {
+        if (stats.members[i].peer.id == id) return true;
     }
     return KW_API_REJECT(call->out, "NOTFOUND no metadata node has ID %llu", (unsigned long long)id);
 }
@@ -62,12 +65,6 @@ static struct kw_api_pending *change_pending(struct kw_api_call *call, uint64_t 
     return pending;
 }
 
-/* Loads `stats` and requires leadership, because only the leader's member list is current. */
-static bool get_leader_stats(struct kw_api_call *call, struct kw_raft_node_stats *stats) {
-    kw_raft_node_stats(call->api->raft_node, stats);
-    return kw_api_require_leader(call);
-}
-
 static void handle_meta_add(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     struct kw_raft_peer peer = {0};
@@ -77,7 +74,8 @@ static void handle_meta_add(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR invalid address %s", why);
         return;
     }
-    if (!get_leader_stats(call, &stats)) return;
+    if (!kw_api_require_leader(call)) return;
+    kw_raft_node_stats(call->api->raft_node, &stats);
     if (stats.member_count >= KW_RAFT_PEERS_MAX) {
         kw_str_resp_error(call->out, "ERR the service already has the maximum of %d metadata nodes", KW_RAFT_PEERS_MAX);
         return;
@@ -89,25 +87,22 @@ static void handle_meta_add(struct kw_api_call *call) {
 }
 
 static void handle_meta_remove(struct kw_api_call *call) {
-    struct kw_raft_node_stats stats;
     uint64_t id;
-    if (!parse_id(call, &call->args[0], &id) || !get_leader_stats(call, &stats) || !require_member(call, &stats, id))
-        return;
+    if (!parse_id(call, &call->args[0], &id) || !kw_api_require_leader(call) || !require_member(call, id)) return;
     struct kw_api_pending *pending = change_pending(call, id, "the last voter cannot be removed");
     int err = kw_raft_node_remove(call->api->raft_node, id, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }
 
 static void handle_meta_transfer(struct kw_api_call *call) {
-    struct kw_raft_node_stats stats;
     uint64_t id = 0;
     if (call->arg_count > 1) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for 'keyway|meta|transfer' command");
         return;
     }
-    if ((call->arg_count == 1 && !parse_id(call, &call->args[0], &id)) || !get_leader_stats(call, &stats)) return;
-    if (id && !require_member(call, &stats, id)) return;
-    if (id == stats.id) {
+    if ((call->arg_count == 1 && !parse_id(call, &call->args[0], &id)) || !kw_api_require_leader(call)) return;
+    if (id && !require_member(call, id)) return;
+    if (id == (uint64_t)call->api->options.settings->id) {
         kw_str_resp_simple(call->out, "OK");
         return;
     }

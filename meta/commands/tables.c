@@ -85,43 +85,31 @@ static bool check_writable(struct kw_api_call *call, enum kw_meta_table table) {
                          kw_meta_tables[table].name);
 }
 
-/* Parses: table key value [EXPECT (version|ABSENT)]. Returns false after writing an error. */
-static bool parse_put(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
-    KW_ASSERT(count >= 3);
+/*
+ * Parses "table key value [EXPECT (version|ABSENT)]" if `is_put`, and otherwise "table key [EXPECT version]". Returns
+ * false after writing an error.
+ */
+static bool parse_record(struct kw_api_call *call, bool is_put, const struct kw_arg *args, size_t count,
+                         struct kw_record *record) {
+    size_t required = is_put ? 3 : 2;
+    KW_ASSERT(count >= required);
     enum kw_meta_table table;
     uint64_t expect;
-    const struct kw_arg *key = &args[1], *value = &args[2];
+    const struct kw_arg *key = &args[1], *value = is_put ? &args[2] : NULL;
     if (!kw_api_table_find(call->out, &args[0], &table) || !check_writable(call, table) ||
-        (table == KW_META_CONFIG && !kw_api_setting_is_public(call->out, key)) ||
-        !kw_api_parse_expect(call->out, args + 3, count - 3, true, &expect) ||
+        (is_put && table == KW_META_CONFIG && !kw_api_setting_is_public(call->out, key)) ||
+        !kw_api_parse_expect(call->out, args + required, count - required, is_put, &expect) ||
         !kw_api_table_fits(call->out, table, key, value))
         return false;
     *record = kw_record_write(table, *key, value, expect);
-    return kw_script_cache_admit(call->api, record, call->out);
+    return !is_put || kw_script_cache_admit(call->api, record, call->out);
 }
 
-/* Parses: table key [EXPECT version]. Returns false after writing an error. */
-static bool parse_delete(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
-    KW_ASSERT(count >= 2);
-    enum kw_meta_table table;
-    uint64_t expect;
-    const struct kw_arg *key = &args[1];
-    if (!kw_api_table_find(call->out, &args[0], &table) || !check_writable(call, table) ||
-        !kw_api_parse_expect(call->out, args + 2, count - 2, false, &expect) ||
-        !kw_api_table_fits(call->out, table, key, NULL))
-        return false;
-    *record = kw_record_write(table, *key, NULL, expect);
-    return true;
-}
-
-static void handle_put(struct kw_api_call *call) {
+static void handle_write(struct kw_api_call *call) {
     struct kw_record record;
-    if (parse_put(call, call->args, call->arg_count, &record)) kw_api_submit(call, &record, kw_api_reply_version);
-}
-
-static void handle_delete(struct kw_api_call *call) {
-    struct kw_record record;
-    if (parse_delete(call, call->args, call->arg_count, &record)) kw_api_submit(call, &record, kw_api_reply_deleted);
+    bool is_put = call->command->variant == KW_RECORD_PUT;
+    if (parse_record(call, is_put, call->args, call->arg_count, &record))
+        kw_api_submit(call, &record, is_put ? kw_api_reply_version : kw_api_reply_deleted);
 }
 
 /* ---- atomic groups */
@@ -147,8 +135,8 @@ static void reply_group(struct kw_api_pending *pending, const struct kw_record_r
 
 /* Parses one write of `count` arguments. Returns false after writing an error. */
 static bool parse_write(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
-    if (count >= 4 && kw_arg_is(&args[0], "put")) return parse_put(call, args + 1, count - 1, record);
-    if (count >= 3 && kw_arg_is(&args[0], "delete")) return parse_delete(call, args + 1, count - 1, record);
+    if (count >= 4 && kw_arg_is(&args[0], "put")) return parse_record(call, true, args + 1, count - 1, record);
+    if (count >= 3 && kw_arg_is(&args[0], "delete")) return parse_record(call, false, args + 1, count - 1, record);
     return KW_API_REJECT(call->out,
                          "ERR each write in a group must be a word count followed by PUT or DELETE and its arguments");
 }
@@ -184,10 +172,10 @@ static void handle_group(struct kw_api_call *call) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|count", 3, KW_API_READ, 0, handle_count, 0, "<table>", "Return the number of records in a table."},
-    {"keyway|delete", -4, KW_API_WRITE, 0, handle_delete, 0, "<table> <key> [EXPECT <version>]", "Delete a record."},
+    {"keyway|delete", -4, KW_API_WRITE, 0, handle_write, KW_RECORD_DELETE, "<table> <key> [EXPECT <version>]", "Delete a record."},
     {"keyway|get", 4, KW_API_READ, 0, handle_get, VALUE, "<table> <key>", "Return a record's value."},
     {"keyway|group", -6, KW_API_WRITE, 0, handle_group, 0, "<words> <PUT or DELETE ...> [<words> <PUT or DELETE ...> ...]", "Apply several writes atomically."},
-    {"keyway|put", -5, KW_API_WRITE, 0, handle_put, 0, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record and return its version."},
+    {"keyway|put", -5, KW_API_WRITE, 0, handle_write, KW_RECORD_PUT, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record and return its version."},
     {"keyway|scan", -4, KW_API_READ, 0, handle_scan, 0, "<table> <cursor> [COUNT <n>]", "Iterate over a table, returning the key, value and version of each record."},
     {"keyway|version", 4, KW_API_READ, 0, handle_get, VERSION, "<table> <key>", "Return a record's version, or 0 if the record does not exist."},
 };

@@ -66,20 +66,15 @@ static void prune_states(struct kw_api *api, const struct kw_ptable *registry) {
     }
 }
 
-/* Returns the proxy that has replaced this one at the same address, or NULL. */
-static const struct proxy_state *successor(const struct kw_api *api, const struct kw_ptable_item *proxy) {
-    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
-    const struct proxy_state *self = state_find(api, proxy->key, proxy->key_len);
-    struct kw_arg address = kw_api_proxy_address(proxy);
+/* Returns true if another proxy has since registered at the same address. */
+static bool has_successor(const struct kw_api *api, const struct proxy_state *self, struct kw_arg address) {
     struct kw_ptable_item other;
-    uint64_t cursor = 0;
-    while (kw_ptable_next(table, &cursor, &other)) {
-        struct kw_arg other_address = kw_api_proxy_address(&other);
+    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(api, KW_META_PROXIES), &cursor, &other);) {
         const struct proxy_state *state = state_find(api, other.key, other.key_len);
-        if (!state || state == self || !state->registered || (self && state->at_ms <= self->at_ms)) continue;
-        if (kw_bytes_equal(&address, other_address.data, other_address.len)) return state;
+        if (!state || !state->registered || state->at_ms <= self->at_ms) continue;
+        if (kw_arg_same(address, kw_api_proxy_address(&other))) return true;
     }
-    return NULL;
+    return false;
 }
 
 static void on_tick(struct kw_api *api) {
@@ -92,7 +87,8 @@ static void on_tick(struct kw_api *api) {
         struct proxy_state *state = state_get(api, item.key, item.key_len);
         uint64_t idle_ms = now - state->at_ms;
         /* Expire a replaced proxy early, so that a crash and restart does not delay failovers for 30 seconds. */
-        if (idle_ms < RECENT_MS || (idle_ms < REGISTRATION_TTL_MS && !successor(api, &item))) continue;
+        if (idle_ms < RECENT_MS) continue;
+        if (idle_ms < REGISTRATION_TTL_MS && !has_successor(api, state, kw_api_proxy_address(&item))) continue;
         state->expired_version = item.version;
         /* If the proxy updates its record concurrently, the version check keeps it. */
         kw_api_discard(api, KW_META_PROXIES, (struct kw_arg){item.key, item.key_len}, item.version);
@@ -188,10 +184,7 @@ void kw_api_proxies(struct kw_api_call *call) {
 /* ---- PROXY REGISTER, REMOVE */
 
 static bool is_token(const struct kw_arg *arg) {
-    for (size_t i = 0; i < arg->len; i++) {
-        if (arg->data[i] <= ' ' || arg->data[i] > '~') return false;
-    }
-    return arg->len > 0 && arg->len <= TEXT_MAX;
+    return arg->len > 0 && arg->len <= TEXT_MAX && kw_arg_is_visible(arg);
 }
 
 static bool check_id(struct kw_api_call *call, const struct kw_arg *id) {

@@ -13,23 +13,14 @@
 
 #include "base/alloc.h"
 #include "base/digest.h"
-#include "base/table.h"
 #include "meta/proxies/registry.h"
 #include "meta/proxies/script_cache.h"
 
 enum {
-    SHA1_HEX = 40,
     FLUSH_MS = 1000,
     SCRIPTS_MAX = 2000,
     BYTES_MAX = 16 * 1024 * 1024, /* total size of the scripts */
     DELETES_PER_TICK = 256,
-};
-
-/* When a script was last reported in use. */
-struct use {
-    struct kw_table_node node;
-    uint64_t at_ms;
-    char sha1[SHA1_HEX];
 };
 
 /* A flush that is waiting for acknowledgments. */
@@ -40,7 +31,7 @@ struct flush {
 };
 
 struct scripts {
-    struct kw_table uses;
+    struct kw_ptable *uses;   /* owned; the version of a digest is when it was last reported in use */
     struct flush *flushes;    /* owned */
     uint64_t checked_version; /* newest version in the table when it was last within its limits */
 };
@@ -53,7 +44,7 @@ static bool is_digest(const char *key, size_t len) {
     for (size_t i = 0; i < len; i++) {
         if (!(key[i] >= '0' && key[i] <= '9') && !(key[i] >= 'a' && key[i] <= 'f')) return false;
     }
-    return len == SHA1_HEX;
+    return len == KW_SHA1_HEX;
 }
 
 static bool find_script(const struct kw_api *api, const struct kw_arg *sha1, struct kw_ptable_item *item) {
@@ -124,18 +115,6 @@ static void handle_proxy_flushed(struct kw_api_call *call) {
 
 /* ---- USED */
 
-static void record_use(struct kw_api *api, const struct kw_arg *sha1) {
-    KW_ASSERT(sha1->len == SHA1_HEX);
-    struct kw_table_node *node = kw_table_find(&state_of(api)->uses, sha1->data, sha1->len);
-    struct use *use = node ? KW_CONTAINER_OF(node, struct use, node) : NULL;
-    if (!use) {
-        use = kw_calloc(1, sizeof(*use));
-        memcpy(use->sha1, sha1->data, SHA1_HEX);
-        kw_table_add(&state_of(api)->uses, &use->node, use->sha1, SHA1_HEX);
-    }
-    use->at_ms = uv_now(api->loop);
-}
-
 /* USED sha1 [sha1 ...]: records the use, and returns the digests whose source is not stored. */
 static void handle_scripts_used(struct kw_api_call *call) {
     struct kw_ptable_item item;
@@ -143,7 +122,7 @@ static void handle_scripts_used(struct kw_api_call *call) {
     if (!kw_api_require_leader(call)) return;
     for (size_t i = 0; i < call->arg_count; i++) {
         if (find_script(call->api, &call->args[i], &item)) {
-            record_use(call->api, &call->args[i]);
+            kw_ptable_put(state_of(call->api)->uses, item.key, item.key_len, "", 0, uv_now(call->api->loop));
         } else {
             kw_api_list_add(&missing, call->args[i].data, call->args[i].len);
         }
@@ -157,15 +136,8 @@ struct script {
     uint64_t used_ms; /* 0: not used under this leader */
     uint64_t version;
     size_t bytes;
-    char sha1[SHA1_HEX];
+    char sha1[KW_SHA1_HEX];
 };
-
-static void remove_use(struct kw_api *api, const char *sha1) {
-    struct kw_table_node *node = kw_table_find(&state_of(api)->uses, sha1, SHA1_HEX);
-    if (!node) return;
-    kw_table_remove(&state_of(api)->uses, node);
-    kw_free(KW_CONTAINER_OF(node, struct use, node));
-}
 
 static int by_use(const void *a, const void *b) {
     const struct script *one = a, *two = b;
@@ -181,13 +153,13 @@ static struct script *list_scripts(struct kw_api *api, size_t *count) {
     uint64_t cursor = 0, flushed = kw_api_scripts_flushed(api);
     while (kw_ptable_next(table, &cursor, &item)) {
         if (!is_digest(item.key, item.key_len)) continue;
-        struct kw_table_node *node = kw_table_find(&state_of(api)->uses, item.key, item.key_len);
-        bool valid = node && item.version > flushed;
+        struct kw_ptable_item use;
+        bool valid = item.version > flushed && kw_ptable_get(state_of(api)->uses, item.key, item.key_len, &use);
         struct script *script = &entries[(*count)++];
-        script->used_ms = valid ? KW_CONTAINER_OF(node, struct use, node)->at_ms : 0;
+        script->used_ms = valid ? use.version : 0;
         script->version = item.version;
         script->bytes = item.value_len;
-        memcpy(script->sha1, item.key, SHA1_HEX);
+        memcpy(script->sha1, item.key, KW_SHA1_HEX);
     }
     qsort(entries, *count, sizeof(*entries), by_use);
     return entries;
@@ -204,21 +176,21 @@ static void on_tick(struct kw_api *api) {
     while (at < count && at < DELETES_PER_TICK &&
            (entries[at].version < flushed || count - at > SCRIPTS_MAX || bytes > BYTES_MAX)) {
         bytes -= entries[at].bytes;
-        remove_use(api, entries[at].sha1);
-        kw_api_discard(api, KW_META_SCRIPTS, (struct kw_arg){entries[at].sha1, SHA1_HEX}, entries[at].version);
+        kw_ptable_delete(state_of(api)->uses, entries[at].sha1, KW_SHA1_HEX);
+        kw_api_discard(api, KW_META_SCRIPTS, (struct kw_arg){entries[at].sha1, KW_SHA1_HEX}, entries[at].version);
         at++;
     }
     if (at < DELETES_PER_TICK) state_of(api)->checked_version = newest;
     kw_free(entries);
 }
 
+static void on_open(struct kw_api *api) {
+    state_of(api)->uses = kw_ptable_new();
+}
+
 static void on_free(struct kw_api *api) {
     complete_flushes(api, true);
-    struct kw_table_node *node;
-    while ((node = kw_table_next(&state_of(api)->uses, NULL))) {
-        remove_use(api, KW_CONTAINER_OF(node, struct use, node)->sha1);
-    }
-    kw_table_deinit(&state_of(api)->uses);
+    kw_ptable_free(state_of(api)->uses);
 }
 
 bool kw_script_cache_admit(const struct kw_api *api, const struct kw_record *record, struct kw_str *out) {
@@ -238,4 +210,7 @@ static const struct kw_api_command commands[] = {
 };
 /* clang-format on */
 const struct kw_api_feature kw_scripts_feature = {
-    commands, KW_ARRAY_LEN(commands), sizeof(struct scripts), {[KW_API_ON_TICK] = on_tick, [KW_API_ON_FREE] = on_free}};
+    commands,
+    KW_ARRAY_LEN(commands),
+    sizeof(struct scripts),
+    {[KW_API_ON_OPEN] = on_open, [KW_API_ON_TICK] = on_tick, [KW_API_ON_FREE] = on_free}};

@@ -1,13 +1,13 @@
 /* The table of settings, and the validation that involves more than one setting. */
 #include "meta/settings/settings.h"
 
-#include <arpa/inet.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/error.h"
 #include "base/log.h"
+#include "base/net/address.h"
 #include "base/net/bind.h"
 #include "base/secret.h"
 #include "cluster/discovery/discovery.h"
@@ -17,10 +17,8 @@ enum { SECRET_MIN = 8, PORT_MAX = 65535, QUOTA_MIN = 64 * 1024 };
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", NULL};
 
 static int valid_name(const char *value, char *why, size_t why_size) {
-    size_t len = strlen(value);
-    bool ok = len >= 1 && len <= 64;
-    for (size_t i = 0; i < len; i++) ok = ok && value[i] > ' ' && value[i] <= '~';
-    if (ok) return 0;
+    struct kw_arg name = kw_arg_of(value);
+    if (name.len >= 1 && name.len <= 64 && kw_arg_is_visible(&name)) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size, "must be 1 to 64 printable characters without spaces");
 }
 
@@ -94,12 +92,8 @@ const size_t kw_meta_settings_row_count = KW_ARRAY_LEN(kw_meta_settings_rows);
 
 static bool is_loopback(const char *host, size_t len) {
     char text[64];
-    struct in_addr v4;
-    if (len >= sizeof(text)) return false;
-    memcpy(text, host, len);
-    text[len] = '\0';
-    if (inet_pton(AF_INET, text, &v4) == 1) return ntohl(v4.s_addr) >> 24 == 127;
-    return strcmp(text, "::1") == 0 || strcmp(text, "localhost") == 0;
+    snprintf(text, sizeof(text), "%.*s", (int)len, host);
+    return kw_host_is_loopback(text) || strcmp(text, "localhost") == 0;
 }
 
 /* Without a secret, any client can write, so only loopback addresses are allowed. */
@@ -169,11 +163,10 @@ static int derive_address(const struct kw_meta_settings *settings, struct kw_met
     long long port = announced_port(settings, self);
     long long raft_port = settings->raft_port ? settings->raft_port : port + KW_RAFT_PORT_OFFSET;
     if (raft_port > PORT_MAX) {
-        snprintf(
-            why, why_size,
+        return kw_error_explain(
+            KW_EINVALID, why, why_size,
             "The default Raft port (the client port plus %d) would be %lld, which is out of range. Set 'raft-port'.",
             KW_RAFT_PORT_OFFSET, raft_port);
-        return KW_EINVALID;
     }
     if (self && !settings->announce[0]) {
         if (self->address.port != (unsigned)port ||
