@@ -218,8 +218,7 @@ static void submit(struct kw_api_pending *pending) {
     }
     struct kw_record record = {.type = KW_RECORD_LOCK, .value = lock->value.data, .value_len = lock->value.len};
     memcpy(record.request_id, lock->id, sizeof(record.request_id));
-    int err = kw_raft_node_submit(pending->api->raft_node, &record, on_submitted, pending);
-    if (err) on_submitted(pending, err, NULL);
+    kw_api_submit_for(pending, &record, on_submitted);
 }
 
 /* Returns true if the request can be served without the log. A retry must get its original reply. */

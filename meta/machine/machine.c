@@ -18,22 +18,19 @@ void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fr
     kw_lock_notify_replaced(state);
 }
 
-/* Returns what is wrong with the tables of a snapshot, or NULL. */
-static const char *find_defect(const struct kw_meta_state *state) {
+/* Prepares the tables of a snapshot for use. Returns what is wrong with them, or NULL. */
+static const char *adopt_tables(struct kw_meta_state *state) {
     if (!kw_meta_parts_valid(state)) return "invalid backup parts";
     if (!kw_lock_state_valid(state)) return "invalid lock state";
-    return kw_emulation_state_valid(state) ? NULL : "invalid keys under the lock prefix";
+    return kw_emulation_state_adopt(state) ? NULL : "invalid keys under the lock prefix";
 }
 
 int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t len, char *why, size_t why_size) {
     struct kw_meta_state *fresh = kw_meta_state_new();
     int rc = kw_meta_snapshot_read(fresh, bytes, len, why, why_size);
-    const char *defect = rc == 0 ? find_defect(fresh) : NULL;
+    const char *defect = rc == 0 ? adopt_tables(fresh) : NULL;
     if (defect) rc = kw_error_explain(KW_EPROTOCOL, why, why_size, "%s", defect);
-    if (rc == 0) {
-        kw_emulation_usage_rebuild(fresh);
-        kw_meta_state_replace(state, fresh);
-    }
+    if (rc == 0) kw_meta_state_replace(state, fresh);
     kw_meta_state_free(fresh);
     return rc;
 }

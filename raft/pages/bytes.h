@@ -67,6 +67,12 @@ static inline void kw_str_append_number(struct kw_str *str, unsigned size, uint6
     kw_str_append(str, bytes, size);
 }
 
+/* Appends a length of `size` bytes, and then the text. */
+static inline void kw_str_append_sized(struct kw_str *str, unsigned size, struct kw_arg text) {
+    kw_str_append_number(str, size, text.len);
+    kw_str_append(str, text.data, text.len);
+}
+
 struct kw_reader {
     const unsigned char *at, *end;
     bool bad; /* a read failed; never cleared */
@@ -96,4 +102,10 @@ static inline uint64_t kw_reader_number(struct kw_reader *reader, unsigned size)
     KW_ASSERT(size <= sizeof(uint64_t));
     const unsigned char *at = kw_reader_take(reader, size);
     return at ? kw_bytes_get(at, size) : 0;
+}
+
+/* Reads what kw_str_append_sized() wrote. The text is borrowed, and invalid if the reader is `bad`. */
+static inline struct kw_arg kw_reader_sized(struct kw_reader *reader, unsigned size) {
+    size_t len = (size_t)kw_reader_number(reader, size);
+    return (struct kw_arg){(const char *)kw_reader_take(reader, len), len};
 }

@@ -50,9 +50,8 @@ uint64_t kw_history_last_id(const struct kw_meta_state *state) {
 }
 
 static void append_text(struct kw_str *out, struct kw_arg text) {
-    size_t len = text.len < KW_EVENT_TEXT_MAX ? text.len : KW_EVENT_TEXT_MAX;
-    kw_str_append_number(out, 2, len);
-    if (len > 0) kw_str_append(out, text.data, len);
+    if (text.len > KW_EVENT_TEXT_MAX) text.len = KW_EVENT_TEXT_MAX;
+    kw_str_append_sized(out, 2, text);
 }
 
 void kw_history_append(struct kw_meta_state *state, const struct kw_event *event) {
@@ -72,11 +71,6 @@ void kw_history_append(struct kw_meta_state *state, const struct kw_event *event
     write_record(state, last_key, &last);
 }
 
-static struct kw_arg take_text(struct kw_reader *reader) {
-    size_t len = (size_t)kw_reader_number(reader, 2);
-    return (struct kw_arg){(const char *)kw_reader_take(reader, len), len};
-}
-
 bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_event *event) {
     struct kw_reader reader = read_record(state, key_of("event", id));
     event->id = id;
@@ -86,9 +80,9 @@ bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_ev
     event->type = (enum kw_event_type)type;
     event->shard = (unsigned)kw_reader_number(&reader, 4);
     for (size_t i = 0; i < KW_ARRAY_LEN(event->numbers); i++) event->numbers[i] = kw_reader_number(&reader, 8);
-    event->subject = take_text(&reader);
-    event->before = take_text(&reader);
-    event->after = take_text(&reader);
+    event->subject = kw_reader_sized(&reader, 2);
+    event->before = kw_reader_sized(&reader, 2);
+    event->after = kw_reader_sized(&reader, 2);
     return !reader.bad;
 }
 

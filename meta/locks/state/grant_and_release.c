@@ -24,12 +24,8 @@ void kw_lock_request_write(struct kw_str *out, const struct kw_lock_request *req
     kw_numbers_write(out, &request_layout, request);
     kw_str_append_number(out, 1, request->name_count);
     kw_str_append_number(out, 1, request->end_count);
-    kw_str_append_number(out, 1, request->owner.len);
-    if (request->owner.len) kw_str_append(out, request->owner.data, request->owner.len);
-    for (unsigned i = 0; i < request->name_count; i++) {
-        kw_str_append_number(out, 2, request->names[i].len);
-        kw_str_append(out, request->names[i].data, request->names[i].len);
-    }
+    kw_str_append_sized(out, 1, request->owner);
+    for (unsigned i = 0; i < request->name_count; i++) kw_str_append_sized(out, 2, request->names[i]);
     for (unsigned i = 0; i < request->end_count; i++) {
         kw_str_append_number(out, 1, request->ends[i].session);
         kw_str_append_number(out, 8, request->ends[i].id);
@@ -37,17 +33,13 @@ void kw_lock_request_write(struct kw_str *out, const struct kw_lock_request *req
     }
 }
 
-static void read_text(struct kw_reader *reader, struct kw_arg *text, size_t len) {
-    *text = (struct kw_arg){(const char *)kw_reader_take(reader, len), len};
-}
-
 static void read_lists(struct kw_reader *reader, struct kw_lock_request *request) {
     request->name_count = (unsigned)kw_reader_number(reader, 1);
     request->end_count = (unsigned)kw_reader_number(reader, 1);
-    read_text(reader, &request->owner, (size_t)kw_reader_number(reader, 1));
+    request->owner = kw_reader_sized(reader, 1);
     if (request->name_count > KW_LOCK_NAMES_MAX || request->end_count > KW_LOCK_ENDS_MAX) reader->bad = true;
     for (unsigned i = 0; i < request->name_count && !reader->bad; i++) {
-        read_text(reader, &request->names[i], (size_t)kw_reader_number(reader, 2));
+        request->names[i] = kw_reader_sized(reader, 2);
     }
     for (unsigned i = 0; i < request->end_count && !reader->bad; i++) {
         uint64_t session = kw_reader_number(reader, 1);

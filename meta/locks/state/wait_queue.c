@@ -177,8 +177,7 @@ bool kw_claim_promote_standby(struct kw_meta_state *state, struct kw_claim *clai
 
 /* Marks a lock for kw_lock_settle. */
 static void mark_dirty(struct kw_meta_state *state, const struct kw_arg *name) {
-    kw_str_append_number(&state->dirty_locks, 2, name->len);
-    kw_str_append(&state->dirty_locks, name->data, name->len);
+    kw_str_append_sized(&state->dirty_locks, 2, *name);
 }
 
 void kw_claim_remove(struct kw_meta_state *state, const struct kw_claim *of) {

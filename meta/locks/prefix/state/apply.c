@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/error.h"
-#include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/prefix/state/internal.h"
 #include "meta/state/varint_fields.h"
 #include "raft/pages/bytes.h"
@@ -45,33 +44,22 @@ void kw_emulation_request_write(struct kw_str *out, const struct kw_emulation_re
     if (request->op == KW_EMULATION_ROLLBACK) kw_str_append(out, request->id, sizeof(request->id));
     if (request->op != KW_EMULATION_RUN) return;
     kw_str_append_number(out, 2, request->argc);
-    for (unsigned i = 0; i < request->argc; i++) {
-        kw_str_append_number(out, 4, request->argv[i].len);
-        kw_str_append(out, request->argv[i].data, request->argv[i].len);
-    }
+    for (unsigned i = 0; i < request->argc; i++) kw_str_append_sized(out, 4, request->argv[i]);
     if (request->user.len == 0) return;
-    kw_str_append_number(out, 1, request->user.len);
-    kw_str_append(out, request->user.data, request->user.len);
+    kw_str_append_sized(out, 1, request->user);
     kw_str_append_number(out, 4, request->quota.total_bytes);
     kw_str_append_number(out, 4, request->quota.user_bytes);
-}
-
-static void read_quota(struct kw_emulation_request *request, struct kw_reader *reader) {
-    size_t len = (size_t)kw_reader_number(reader, 1);
-    request->user = (struct kw_arg){(const char *)kw_reader_take(reader, len), len};
-    request->quota.total_bytes = kw_reader_number(reader, 4);
-    request->quota.user_bytes = kw_reader_number(reader, 4);
-    if (len == 0) reader->bad = true;
 }
 
 static void read_args(struct kw_emulation_request *request, struct kw_reader *reader) {
     request->argc = (unsigned)kw_reader_number(reader, 2);
     if (request->argc == 0 || request->argc > KW_EMULATION_ARGS_MAX) reader->bad = true;
-    for (unsigned i = 0; i < request->argc && !reader->bad; i++) {
-        size_t len = (size_t)kw_reader_number(reader, 4);
-        request->argv[i] = (struct kw_arg){(const char *)kw_reader_take(reader, len), len};
-    }
-    if (!reader->bad && kw_reader_left(reader) > 0) read_quota(request, reader);
+    for (unsigned i = 0; i < request->argc && !reader->bad; i++) request->argv[i] = kw_reader_sized(reader, 4);
+    if (reader->bad || kw_reader_left(reader) == 0) return;
+    request->user = kw_reader_sized(reader, 1);
+    request->quota.total_bytes = kw_reader_number(reader, 4);
+    request->quota.user_bytes = kw_reader_number(reader, 4);
+    if (request->user.len == 0) reader->bad = true;
 }
 
 bool kw_emulation_request_read(struct kw_emulation_request *request, const void *bytes, size_t len) {
@@ -282,17 +270,17 @@ static bool reply_is_valid(const struct kw_emulation_header *head, const struct 
     return bytes[8] == 0 || bytes[8] == 1;
 }
 
-bool kw_emulation_state_valid(const struct kw_meta_state *state) {
+bool kw_emulation_state_adopt(struct kw_meta_state *state) {
     const struct kw_ptable *replies = state->tables[KW_META_EMULATION_REPLIES];
     struct kw_emulation_header head = {.first = 1};
     struct kw_ptable_item item;
-    uint64_t reply_bytes = 0, key_bytes, expiring;
+    uint64_t reply_bytes = 0;
     if (kw_ptable_get(replies, head_key, 1, &item) && !head_decode(&head, &item)) return false;
     for (uint64_t cursor = 0; kw_ptable_next(replies, &cursor, &item);) {
         if (item.key_len == 1 && memcmp(item.key, head_key, 1) == 0) continue;
         if (!reply_is_valid(&head, &item)) return false;
         reply_bytes += item.value_len;
     }
-    return head.first > 0 && head.first <= head.last + 1 && kw_emulation_keys_valid(state, &key_bytes, &expiring) &&
-           reply_bytes == head.reply_bytes && key_bytes == head.key_bytes && expiring == head.expiring;
+    return head.first > 0 && head.first <= head.last + 1 && reply_bytes == head.reply_bytes &&
+           kw_emulation_keys_adopt(state, &head);
 }

@@ -21,8 +21,7 @@ void kw_emulation_push_error(struct lua_State *lua, const char *text, size_t len
     lua_setfield(lua, -2, "err");
 }
 
-/* Pushes the value at `at` and returns its end. The input is generated locally, so it is always complete. */
-static const char *push_value(lua_State *lua, const char *at) {
+const char *kw_emulation_push_reply(struct lua_State *lua, const char *at) {
     const char *text = at + 1, *end = strchr(text, '\r');
     size_t len = (size_t)(end - text);
     long number = *at == '*' || *at == '$' ? strtol(text, NULL, 10) : 0;
@@ -47,16 +46,12 @@ static const char *push_value(lua_State *lua, const char *at) {
         lua_createtable(lua, (int)number, 0);
         end += 2;
         for (long i = 1; i <= number; i++) {
-            end = push_value(lua, end);
+            end = kw_emulation_push_reply(lua, end);
             lua_rawseti(lua, -2, (int)i);
         }
         return end;
     }
     return end + 2;
-}
-
-void kw_emulation_push_reply(struct lua_State *lua, const struct kw_str *reply) {
-    push_value(lua, reply->data);
 }
 
 /* ---- from Lua ---- */
@@ -66,27 +61,17 @@ static long long to_integer(double number) {
     return number > -9.2e18 && number < 9.2e18 ? (long long)number : LLONG_MIN;
 }
 
-/* Writes {err = text} or {ok = text}. Returns false for any other table. */
-static bool write_status(lua_State *lua, struct kw_str *out) {
-    kw_emulation_script_charge(lua, 2 * kw_emulation_access_work(lua));
-    lua_pushliteral(lua, "err");
+/* Writes a string field of the table as a line of this RESP type. Returns false if there is no such field. */
+static bool write_line(lua_State *lua, struct kw_str *out, const char *field, char type) {
+    size_t start = out->len;
+    lua_pushstring(lua, field);
     lua_rawget(lua, -2);
-    bool failed = lua_type(lua, -1) == LUA_TSTRING, ok = false;
-    if (failed) {
-        kw_str_resp_error(out, "%s", lua_tostring(lua, -1));
-    } else {
-        lua_pushliteral(lua, "ok");
-        lua_rawget(lua, -3);
-        ok = lua_type(lua, -1) == LUA_TSTRING;
-        if (ok) {
-            size_t start = out->len;
-            kw_str_resp_error(out, "%s", lua_tostring(lua, -1)); /* strips line breaks */
-            out->data[start] = '+';
-        }
-        lua_pop(lua, 1);
+    if (lua_type(lua, -1) == LUA_TSTRING) {
+        kw_str_resp_error(out, "%s", lua_tostring(lua, -1)); /* strips line breaks */
+        out->data[start] = type;
     }
     lua_pop(lua, 1);
-    return failed || ok;
+    return out->len > start;
 }
 
 static bool write_value(lua_State *lua, struct kw_str *out, int depth);
@@ -127,7 +112,9 @@ static bool write_value(lua_State *lua, struct kw_str *out, int depth) {
         else
             kw_str_resp_nil(out);
         break;
-    case LUA_TTABLE: return write_status(lua, out) || write_table(lua, out, depth);
+    case LUA_TTABLE:
+        kw_emulation_script_charge(lua, 2 * kw_emulation_access_work(lua));
+        return write_line(lua, out, "err", '-') || write_line(lua, out, "ok", '+') || write_table(lua, out, depth);
     default: kw_str_resp_nil(out); break;
     }
     return out->len <= KW_EMULATION_REPLY_MAX;

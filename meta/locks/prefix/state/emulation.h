@@ -118,10 +118,9 @@ bool kw_emulation_owns_table(unsigned table);
 
 /* ---- for the state machine ---- */
 
-/* Apply an emulation record, and validate the emulation tables of a loaded snapshot. */
+/* Applies an emulation record. */
 void kw_emulation_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result);
-bool kw_emulation_state_valid(const struct kw_meta_state *state);
 /* Returns true if an emulation record must be skipped because the current entry has reached its work limit. */
 bool kw_emulation_must_wait(const struct kw_meta_state *state, const struct kw_record *record);
-/* Fills the empty `emulation_usage` of a state that was just loaded and validated. */
-void kw_emulation_usage_rebuild(struct kw_meta_state *state);
+/* Validates the emulation tables of a loaded snapshot, and fills its empty `emulation_usage`. */
+bool kw_emulation_state_adopt(struct kw_meta_state *state);

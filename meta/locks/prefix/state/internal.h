@@ -73,8 +73,8 @@ void kw_emulation_mark_provisional(struct kw_emulation_run *run);
 bool kw_emulation_is_provisional(const struct kw_emulation_run *run, const struct kw_arg *undo, uint64_t version);
 /* Scans the next `count` keys and deletes the expired ones. */
 void kw_emulation_expire_keys(struct kw_emulation_run *run, unsigned count);
-/* Validates the keys of a loaded snapshot, and computes the totals that the header must match. */
-bool kw_emulation_keys_valid(const struct kw_meta_state *state, uint64_t *bytes, uint64_t *expiring);
+/* Validates the keys of a loaded snapshot, and the totals in `head`. Charges the keys to their owners. */
+bool kw_emulation_keys_adopt(struct kw_meta_state *state, const struct kw_emulation_header *head);
 uint64_t kw_emulation_total_bytes(const struct kw_meta_state *state, const struct kw_emulation_header *head);
 /* Returns the current usage, in total and of the command's user. */
 struct kw_emulation_usage kw_emulation_usage_of(const struct kw_emulation_run *run);
@@ -146,8 +146,8 @@ void kw_emulation_sandbox_push(struct lua_State *lua);
 void kw_emulation_sandbox_lock(struct lua_State *lua, int env, int names);
 
 /* ---- convert.c */
-/* Pushes a RESP2 reply as a Lua value. */
-void kw_emulation_push_reply(struct lua_State *lua, const struct kw_str *reply);
+/* Pushes the RESP2 reply at `at` as a Lua value, and returns its end. It must be complete. */
+const char *kw_emulation_push_reply(struct lua_State *lua, const char *at);
 /* Pushes {err = text}. Keeps the code of "-CODE text", and otherwise uses ERR. */
 void kw_emulation_push_error(struct lua_State *lua, const char *text, size_t len);
 /* Appends the value on top of the stack as a reply. Returns false if it is too deep or too large. */

@@ -164,7 +164,6 @@ static int protected_call(lua_State *lua) {
     luaL_checkany(lua, 1);
     bool ok = lua_pcall(lua, lua_gettop(lua) - 1, LUA_MULTRET, 0) == 0;
     kw_emulation_script_charge(lua, ok ? 0 : ERROR_WORK + kw_emulation_access_work(lua));
-    kw_emulation_script_check(lua);
     if (!ok && lua_istable(lua, -1)) {
         lua_getfield(lua, -1, "err");
         if (lua_isstring(lua, -1))
@@ -197,7 +196,7 @@ static struct kw_arg *read_args(lua_State *lua, int count) {
 }
 
 /* Pushes the reply, which may be an error. */
-static void run_command(lua_State *lua) {
+static int redis_pcall(lua_State *lua) {
     static const char none[] = "Please specify at least one argument for this redis lib call";
     static const char wrong[] = "Lua redis lib command arguments must be strings or integers";
     struct kw_emulation_script *script = kw_emulation_script_of(lua);
@@ -206,22 +205,18 @@ static void run_command(lua_State *lua) {
     if (!argv) {
         const char *why = count > 0 ? wrong : none;
         kw_emulation_push_error(lua, why, strlen(why));
-        return;
+        return 1;
     }
     kw_emulation_script_check(lua);
     kw_str_clear(&script->reply);
     kw_emulation_execute(script->run, argv, (unsigned)count, &script->reply);
     kw_emulation_script_check(lua);
-    kw_emulation_push_reply(lua, &script->reply);
-}
-
-static int redis_pcall(lua_State *lua) {
-    run_command(lua);
+    kw_emulation_push_reply(lua, script->reply.data);
     return 1;
 }
 
 static int redis_call(lua_State *lua) {
-    run_command(lua);
+    redis_pcall(lua);
     if (!lua_istable(lua, -1)) return 1;
     lua_getfield(lua, -1, "err");
     bool failed = !lua_isnil(lua, -1);

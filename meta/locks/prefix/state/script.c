@@ -146,19 +146,12 @@ static struct kw_arg without_shebang(const struct kw_arg *text) {
     return (struct kw_arg){text->data + skip, text->len - skip};
 }
 
-static const char *read_text(lua_State *lua KW_UNUSED, void *ctx, size_t *len) {
-    struct kw_arg *text = ctx;
-    *len = text->len;
-    text->len = 0;
-    return *len ? text->data : NULL;
-}
-
 /* Pushes the compiled script, with the table at `env` as its globals. Returns false after writing an error. */
 static bool compile(lua_State *lua, struct kw_emulation_script *script, int env) {
     struct kw_arg text = without_shebang(&script->text);
     kw_emulation_charge_source(lua, &text);
     bool is_bytecode = text.len > 0 && text.data[0] == LUA_SIGNATURE[0]; /* bytecode is unsafe */
-    if (is_bytecode || lua_load(lua, read_text, &text, "@user_script") != 0) {
+    if (is_bytecode || luaL_loadbuffer(lua, text.data, text.len, "@user_script") != 0) {
         const char *why = is_bytecode ? "the script is not source text" : lua_tostring(lua, -1);
         kw_str_resp_error(script->out, "ERR Error compiling script (new function): %s", why);
         return false;

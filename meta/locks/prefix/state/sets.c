@@ -46,8 +46,7 @@ static bool element_find(const struct kw_arg *content, const struct kw_arg *name
 
 static void element_append(struct kw_str *out, uint64_t number, const struct kw_arg *name) {
     kw_str_append_number(out, 8, number);
-    kw_str_append_number(out, 2, name->len);
-    kw_str_append(out, name->data, name->len);
+    kw_str_append_sized(out, 2, *name);
 }
 
 static size_t element_count(const struct kw_arg *content) {

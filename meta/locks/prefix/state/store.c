@@ -38,13 +38,11 @@ struct key {
 };
 
 void kw_emulation_reject(struct kw_emulation_run *run, const char *fmt, ...) {
-    char text[256];
     va_list args;
     if (run->rejection.len > 0) return;
     va_start(args, fmt);
-    vsnprintf(text, sizeof(text), fmt, args);
+    kw_str_vprintf(&run->rejection, fmt, args);
     va_end(args);
-    kw_str_append_text(&run->rejection, text);
 }
 
 /* ---- key names ---- */
@@ -167,10 +165,7 @@ static void encode(struct kw_str *out, const struct kw_emulation_value *value, c
     kw_str_clear(out);
     kw_str_append_number(out, 1, value->type | (owner->len > 0 ? OWNED : 0));
     kw_str_append_number(out, 8, value->deadline_ms);
-    if (owner->len > 0) {
-        kw_str_append_number(out, 1, owner->len);
-        kw_str_append(out, owner->data, owner->len);
-    }
+    if (owner->len > 0) kw_str_append_sized(out, 1, *owner);
     kw_str_append(out, value->content.data, value->content.len);
 }
 
@@ -186,7 +181,7 @@ static struct kw_arg next_owner(const struct kw_emulation_run *run, const struct
     return keeps ? old.owner : run->user;
 }
 
-/* Adds a record to the totals in `head`, or subtracts it. Unless `state` is NULL, also updates its owner's usage. */
+/* Adds a record to the totals in `head` and to its owner's usage, or subtracts it. */
 static void account(struct kw_meta_state *state, struct kw_emulation_header *head, const struct kw_ptable_item *item,
                     bool add) {
     struct kw_emulation_value value;
@@ -195,7 +190,7 @@ static void account(struct kw_meta_state *state, struct kw_emulation_header *hea
     uint64_t bytes = item->key_len + item->value_len, expiring = value.deadline_ms != 0;
     head->key_bytes = add ? head->key_bytes + bytes : head->key_bytes - bytes;
     head->expiring = add ? head->expiring + expiring : head->expiring - expiring;
-    if (state) usage_update(state, &value.owner, bytes, add);
+    usage_update(state, &value.owner, bytes, add);
 }
 
 static bool erase(struct kw_emulation_run *run, const struct key *key) {
@@ -387,22 +382,13 @@ static bool key_is_valid(const struct kw_ptable_item *item, const struct kw_emul
            kw_emulation_elements_valid(value->type, &value->content);
 }
 
-bool kw_emulation_keys_valid(const struct kw_meta_state *state, uint64_t *bytes, uint64_t *expiring) {
+bool kw_emulation_keys_adopt(struct kw_meta_state *state, const struct kw_emulation_header *head) {
     struct kw_emulation_header sum = {0};
     struct kw_emulation_value value;
     struct kw_ptable_item item;
     for (uint64_t cursor = 0; kw_ptable_next(state->tables[KW_META_EMULATION_KEYS], &cursor, &item);) {
         if (!decode(&value, &item) || !key_is_valid(&item, &value)) return false;
-        account(NULL, &sum, &item, true);
-    }
-    *bytes = sum.key_bytes;
-    *expiring = sum.expiring;
-    return true;
-}
-
-void kw_emulation_usage_rebuild(struct kw_meta_state *state) {
-    struct kw_emulation_header sum = {0};
-    struct kw_ptable_item item;
-    for (uint64_t cursor = 0; kw_ptable_next(state->tables[KW_META_EMULATION_KEYS], &cursor, &item);)
         account(state, &sum, &item, true);
+    }
+    return sum.key_bytes == head->key_bytes && sum.expiring == head->expiring;
 }
