@@ -145,50 +145,29 @@ struct kw_arg kw_meta_error_text(const char *frame, size_t len) {
 
 /* ---- RESP2 ---- */
 
-static void put_line(struct kw_str *out, char type, const struct kw_arg *text) {
-    kw_str_append(out, &type, 1);
-    kw_str_append(out, text->data, text->len);
-    kw_str_append(out, "\r\n", 2);
-}
-
-static int put_resp2(struct kw_str *out, struct kw_resp_cursor *c, const struct kw_resp_item *item) {
-    switch (item->type) {
-    case '|': return kw_resp_skip(c, item->count) ? 0 : KW_EPROTOCOL;
-    case '*':
-    case '%':
-    case '~':
-    case '>':
-        if (item->null) {
-            kw_str_append_text(out, "*-1\r\n");
-        } else {
-            kw_str_resp_array(out, (size_t)item->count);
-        }
-        return 0;
-    case '_': kw_str_resp_nil(out); return 0;
-    case '#': kw_str_resp_int(out, item->at.len > 0 && item->at.data[0] == 't'); return 0;
-    case '!': kw_str_resp_error(out, "%.*s", (int)item->at.len, item->at.data); return 0;
-    case ',':
-    case '(': kw_str_resp_bulk(out, item->at.data, item->at.len); return 0;
-    case '=':
-        if (item->at.len < 4) return KW_EPROTOCOL;
-        kw_str_resp_bulk(out, item->at.data + 4, item->at.len - 4);
-        return 0;
-    case '$':
-        if (item->null) {
-            kw_str_resp_nil(out);
-        } else {
-            kw_str_resp_bulk(out, item->at.data, item->at.len);
-        }
-        return 0;
-    default: put_line(out, item->type, &item->at); return 0;
-    }
-}
-
 int kw_meta_to_resp2(struct kw_str *out, const char *frame, size_t len) {
     struct kw_resp_cursor c = {frame, frame + len};
     struct kw_resp_item item;
-    while (c.at < c.end) {
-        if (!kw_resp_next(&c, &item) || put_resp2(out, &c, &item) != 0) return KW_EPROTOCOL;
+    for (const char *start = frame; start < c.end; start = c.at) {
+        if (!kw_resp_next(&c, &item)) return KW_EPROTOCOL;
+        switch (item.type) {
+        case '|':
+            if (!kw_resp_skip(&c, item.count)) return KW_EPROTOCOL;
+            break;
+        case '%':
+        case '~':
+        case '>': kw_str_resp_array(out, (size_t)item.count); break;
+        case '_': kw_str_resp_nil(out); break;
+        case '#': kw_str_resp_int(out, item.at.len > 0 && item.at.data[0] == 't'); break;
+        case '!': kw_str_resp_error(out, "%.*s", (int)item.at.len, item.at.data); break;
+        case ',':
+        case '(': kw_str_resp_bulk(out, item.at.data, item.at.len); break;
+        case '=':
+            if (item.at.len < 4) return KW_EPROTOCOL;
+            kw_str_resp_bulk(out, item.at.data + 4, item.at.len - 4);
+            break;
+        default: kw_str_append(out, start, (size_t)(c.at - start)); break; /* the same in both protocols */
+        }
     }
     return 0;
 }

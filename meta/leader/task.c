@@ -16,25 +16,20 @@ void kw_task_schedule(struct kw_task *task, uint64_t ms) {
     uv_timer_start(&task->timer, task->run, ms, 0);
 }
 
-static int submit_with_map(struct kw_raft_node *node, const struct kw_record *record, const struct kw_map *map,
-                           uint64_t map_version, kw_raft_node_done *done, void *ctx) {
-    struct kw_str bytes = {0}, both = {0};
-    struct kw_record change = kw_record_map(&bytes, map, map_version);
-    kw_record_encode(&both, &change);
-    kw_record_encode(&both, record);
-    struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
-    int err = kw_raft_node_submit(node, &group, done, ctx);
-    kw_str_deinit(&bytes);
-    kw_str_deinit(&both);
-    return err;
-}
-
 int kw_task_submit(struct kw_task *task, const struct kw_record *record, const struct kw_map *map, uint64_t map_version,
                    kw_raft_node_done *done, void *ctx) {
     KW_ASSERT(done);
-    int err = map ? submit_with_map(task->raft_node, record, map, map_version, done, ctx)
-                  : kw_raft_node_submit(task->raft_node, record, done, ctx);
+    struct kw_str bytes = {0}, both = {0};
+    if (map) {
+        struct kw_record change = kw_record_map(&bytes, map, map_version);
+        kw_record_encode(&both, &change);
+        kw_record_encode(&both, record);
+    }
+    struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
+    int err = kw_raft_node_submit(task->raft_node, map ? &group : record, done, ctx);
     if (!err) task->refs++;
+    kw_str_deinit(&bytes);
+    kw_str_deinit(&both);
     return err;
 }
 

@@ -39,7 +39,7 @@ struct kw_maintained_node {
     char address[KW_TOPO_HOST_MAX + 16];
     int slot;                     /* any slot that it owns, or -1 */
     struct kw_control_link *link; /* owned; may be NULL */
-    bool in_map, reconnect, closing;
+    bool reconnect, closing;
     bool release_pending;
     uint64_t catch_up_until_ms, hold_until_ms, save_retry_ms;
     struct kw_maintained_process process;

@@ -58,13 +58,13 @@ static void on_state_current(void *ctx, int code, const struct kw_record_result 
         kw_free(maint);
         return;
     }
-    maint->state = !code && kw_maintenance_next_node(maint, NULL) ? KW_PROGRESS_CURRENT : KW_PROGRESS_STALE;
+    maint->state = !code && maint->nodes.count > 0 ? KW_PROGRESS_CURRENT : KW_PROGRESS_STALE;
     if (maint->state == KW_PROGRESS_CURRENT) kw_maintenance_tick(maint);
 }
 
 /* A new leader may not have applied the latest progress records yet. Returns true once it has. */
 static bool await_state(struct kw_maintenance *maint) {
-    if (maint->state == KW_PROGRESS_STALE && kw_maintenance_next_node(maint, NULL) &&
+    if (maint->state == KW_PROGRESS_STALE && maint->nodes.count > 0 &&
         kw_raft_node_read(maint->options.raft_node, on_state_current, maint) == 0) {
         maint->state = KW_PROGRESS_AWAITED;
     }
@@ -210,8 +210,7 @@ static void on_new_process(struct kw_maintained_node *node, const struct kw_prob
 
 void kw_maintenance_tick(struct kw_maintenance *maint) {
     bool current = await_state(maint);
-    for (struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node && current;
-         node = kw_maintenance_next_node(maint, node)) {
+    for (struct kw_maintained_node *node = NULL; current && (node = kw_maintenance_next_node(maint, node));) {
         const struct kw_probe *probe = kw_maintenance_running_probe(node);
         if (!probe) continue;
         if (strcmp(node->process.run_id, probe->info.run_id) != 0) on_new_process(node, probe);
@@ -228,8 +227,7 @@ void kw_maintenance_tick(struct kw_maintenance *maint) {
 static void end_release(struct kw_maintenance *maint, const struct kw_str *failures) {
     kw_maintenance_released_fn *released = maint->released;
     maint->released = NULL;
-    for (struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node;
-         node = kw_maintenance_next_node(maint, node)) {
+    for (struct kw_maintained_node *node = NULL; (node = kw_maintenance_next_node(maint, node));) {
         node->release_pending = false;
         node->hold_until_ms = kw_clock_ms() + RELEASE_HOLD_MS;
     }
@@ -239,8 +237,7 @@ static void end_release(struct kw_maintenance *maint, const struct kw_str *failu
 static void list_unrestored(const struct kw_maintenance *maint, struct kw_str *out) {
     struct kw_api_list list = {0};
     struct kw_str text = {0};
-    for (const struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node;
-         node = kw_maintenance_next_node(maint, node)) {
+    for (const struct kw_maintained_node *node = NULL; (node = kw_maintenance_next_node(maint, node));) {
         const struct kw_str *problem = &node->problems[KW_PROBLEM_MANAGED_SETTINGS];
         if (!node->release_pending && !problem->len) continue;
         kw_str_clear(&text);
@@ -259,8 +256,7 @@ static void list_unrestored(const struct kw_maintenance *maint, struct kw_str *o
 static void check_release(struct kw_maintenance *maint) {
     struct kw_str failures = {0};
     if (!maint->released) return;
-    for (const struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node;
-         node = kw_maintenance_next_node(maint, node)) {
+    for (const struct kw_maintained_node *node = NULL; (node = kw_maintenance_next_node(maint, node));) {
         bool awaited = node->release_pending && (maint->release_waits || kw_maintenance_running_probe(node));
         if (awaited && kw_clock_ms() < maint->release_deadline_ms) return;
     }
@@ -279,8 +275,7 @@ void kw_maintenance_release(struct kw_maintenance *maint, bool wait_for_all, kw_
     maint->released_ctx = ctx;
     maint->release_waits = wait_for_all;
     maint->release_deadline_ms = kw_clock_ms() + RELEASE_TIMEOUT_MS;
-    for (struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node;
-         node = kw_maintenance_next_node(maint, node)) {
+    for (struct kw_maintained_node *node = NULL; (node = kw_maintenance_next_node(maint, node));) {
         node->release_pending = true;
         node->process.mode_retry_ms = 0;
     }
@@ -313,13 +308,12 @@ static struct kw_maintained_node *sync_node(struct kw_maintenance *maint, const 
     snprintf(address, sizeof(address), "%s:%u", entry->host, entry->port);
     if (strcmp(address, node->address) != 0) node->reconnect = true;
     memcpy(node->address, address, sizeof(address));
-    node->in_map = true;
     node->slot = -1;
     return node;
 }
 
 static void sync_nodes(struct kw_maintenance *maint, const struct kw_map *map) {
-    bool joined = kw_maintenance_next_node(maint, NULL) != NULL;
+    bool joined = maint->nodes.count > 0;
     struct kw_maintained_node **nodes =
         (struct kw_maintained_node **)kw_calloc(map->node_count + 1, sizeof(struct kw_maintained_node *));
     for (unsigned i = 0; i < map->node_count; i++) nodes[i] = sync_node(maint, &map->nodes[i], joined);
@@ -336,16 +330,13 @@ static void sync_nodes(struct kw_maintenance *maint, const struct kw_map *map) {
 
 void kw_maintenance_set_map(struct kw_maintenance *maint, const struct kw_map *map) {
     struct kw_maintained_node *next;
-    for (struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node;
-         node = kw_maintenance_next_node(maint, node))
-        node->in_map = false;
     if (!map && maint->state == KW_PROGRESS_CURRENT) maint->state = KW_PROGRESS_STALE;
     if (map) sync_nodes(maint, map);
     for (struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node; node = next) {
         next = kw_maintenance_next_node(maint, node);
-        if (!node->in_map) remove_node(node);
+        if (!map || kw_map_find(map, node->id) < 0) remove_node(node);
     }
-    if (!kw_maintenance_next_node(maint, NULL)) end_release(maint, NULL);
+    if (maint->nodes.count == 0) end_release(maint, NULL);
 }
 
 struct kw_maintenance *kw_maintenance_new(uv_loop_t *loop, const struct kw_maintenance_options *options) {

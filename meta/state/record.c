@@ -11,7 +11,6 @@
 #include "meta/state/record.h"
 
 #include <string.h>
-#include <strings.h>
 
 #include "base/error.h"
 #include "raft/pages/bytes.h"
@@ -59,10 +58,7 @@ static const struct layout *layout_find(unsigned type, unsigned version) {
 
 enum kw_meta_table kw_meta_table_find(const char *name, size_t len) {
     unsigned i = 0;
-    while (i < KW_META_TABLE_COUNT &&
-           (strlen(kw_meta_tables[i].name) != len || strncasecmp(kw_meta_tables[i].name, name, len) != 0)) {
-        i++;
-    }
+    while (i < KW_META_TABLE_COUNT && !kw_arg_is(&(struct kw_arg){name, len}, kw_meta_tables[i].name)) i++;
     return (enum kw_meta_table)i;
 }
 
