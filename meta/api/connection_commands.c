@@ -2,8 +2,6 @@
  * The connection commands: CLIENT, PING, ECHO, HELLO, AUTH, SELECT, RESET, QUIT and SHUTDOWN, with the same replies as
  * Redis 7.0.
  */
-#include <netinet/in.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"

@@ -7,7 +7,6 @@
  *
  * Pushes are sent only between replies. They are deferred while a backup is streamed, and then the newest map is sent.
  */
-#include <string.h>
 
 #include "base/alloc.h"
 #include "cluster/failover/operation_record.h"

@@ -10,7 +10,6 @@
  * length, key, value, u32 entry length. The trailing length allows reading the log backward.
  */
 #include <stdarg.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "meta/locks/prefix/state/internal.h"
