@@ -7,17 +7,15 @@ import contextlib
 import json
 import os
 import re
-import subprocess
 import threading
 
 import harness
-import meta_harness
 import pytest
-from harness import free_port, wait_until
+from harness import wait_until
 from meta_harness import SECRET
+from monitored import LOGIN, MonitoredTest, page_url, port_of
 from web import Browser, get
 
-LOGIN = "default:" + SECRET
 VALUE = "card-4111"
 REPORT = "-- name: report\n" + harness.LUA_BUSY + "for _, key in ipairs(KEYS) do redis.call('INCR', key) end busy(0.5)"
 VICTIM = "-- name: victim\nreturn redis.call('GET', KEYS[1])"
@@ -34,26 +32,7 @@ def rows(reply):
     return [{text(name): text(value) for name, value in zip(row[::2], row[1::2])} for row in reply]
 
 
-class Deployment(harness.ProxyTest):
-    @classmethod
-    def setUpClass(cls):
-        cls.cluster, cls.meta = harness.Cluster(2, 1, node_timeout=15000), meta_harness.MetaCluster(3, start=False)
-        cls.addClassCleanup(cls.meta.close)
-        for node in cls.meta.nodes:
-            node.directives |= {"metrics-port": free_port(), "election-timeout": 1000}
-        cls.meta.start()
-        cls.meta.attach(cls.cluster)
-        cls.port = free_port()
-        cls.settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "requirepass": SECRET}
-        cls.proxy = harness.Proxy(cls.cluster, {**cls.settings, "metrics-port": cls.port})
-
-    def cli(self, *args):
-        env = dict(os.environ, KEYWAY_META_SECRET=SECRET, KEYWAY_REQUIREPASS=SECRET)
-        target = [] if "--proxy" in args else ["--meta", ",".join(self.meta.addresses())]
-        done = subprocess.run([harness.bin_path("keyway-cli"), *args, *target], capture_output=True, text=True, timeout=60, env=env)
-        print(done.stdout, done.stderr)  # shown if the test fails
-        return done.stdout
-
+class Deployment(MonitoredTest):
     def wait_cli(self, text, *args):
         return wait_until(lambda: text in (out := self.cli(*args)) and out, 60, "%s to report %r" % (args[0], text))
 
@@ -212,7 +191,7 @@ class Page(Deployment):
         self.addCleanup(page.close)
         self.fill()
         self.cli("memory")
-        page.open("http://%s@127.0.0.1:%d/" % (LOGIN, self.port))
+        page.open(page_url(self.port))
         page.wait_text("#largeKeys", "audit:log")
         page.wait_text("#largePrefixes", "user:*")
         page.wait_text("#largeSlots", str(harness.slot_of("audit:log")))
@@ -220,7 +199,7 @@ class Page(Deployment):
         self.check_layout(page, "healthy")
 
         self.cluster.replicas_of(self.cluster.primary_of(1))[0].kill()
-        page.open("http://%s@127.0.0.1:%d/" % (LOGIN, self.meta.followers()[0].directives["metrics-port"]))
+        page.open(page_url(port_of(self.meta.followers()[0])))
         with self.slow_script():
             page.wait_text("#problems", "'report' on order:*", "Unreachable or failed")
             page.wait_text("#culprits", "report", "order:*", "billing", node.addr)
@@ -238,7 +217,7 @@ class HostFailure(Deployment):
 
         def wait_fresh_report(node):
             clients.append(self.client())
-            reports = lambda: json.loads(get(node.directives["metrics-port"], "/status.json", LOGIN).text)["reports"]
+            reports = lambda: json.loads(get(port_of(node), "/status.json", LOGIN).text)["reports"]
             wait_until(lambda: [report["clients"] for report in reports()] == [len(clients)], 20, "a new report")
 
         wait_fresh_report(self.meta.followers()[0])

@@ -12,11 +12,11 @@ import harness
 import meta_harness
 from harness import free_port, wait_until
 from meta_harness import SECRET
+from monitored import LOGIN, MonitoredTest, page_url, port_of
 from web import Browser, Scrape, get
 
 REPO = harness.REPO
 ALERTS, DASHBOARD = (os.path.join(REPO, "cmake/package/monitoring", name) for name in ("alerts.yml", "grafana-dashboard.json"))
-LOGIN = "default:" + SECRET
 HOSTILE = "<img/src=x/onerror=alert(1)>\"'</script>"
 
 
@@ -25,27 +25,17 @@ def read(path):
         return f.read()
 
 
-def port_of(node):
-    return node.directives["metrics-port"]
+class Deployment(MonitoredTest):
+    extra_settings = {"slowlog-log-slower-than": 0}
 
-
-class Deployment(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
-        cls.cluster, cls.meta = harness.Cluster(2, 1, node_timeout=15000), meta_harness.MetaCluster(3, start=False)
-        cls.addClassCleanup(cls.meta.close)
-        for node in cls.meta.nodes:
-            node.directives |= {"metrics-port": free_port(), "election-timeout": 1000}
-        cls.meta.start()
-        cls.meta.attach(cls.cluster)
-        cls.port = free_port()
-        cls.settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "requirepass": SECRET, "slowlog-log-slower-than": 0}
-        cls.proxy = harness.Proxy(cls.cluster, {**cls.settings, "metrics-port": cls.port})
+        super().setUpClass()
         cls.browser = Browser()
         cls.addClassCleanup(cls.browser.close)
 
     def open(self, port, **view):
-        self.browser.open("http://%s@127.0.0.1:%d/" % (LOGIN, port), **view)
+        self.browser.open(page_url(port), **view)
         return self.browser
 
     def run_tool(self, *argv, **kw):
@@ -170,19 +160,15 @@ class Deployment(harness.ProxyTest):
     # ---- keyway-cli
 
     def test_cli_merges_samples_from_all_proxies(self):
-        def cli(*args):
-            env = dict(os.environ, KEYWAY_META_SECRET=SECRET, KEYWAY_REQUIREPASS=SECRET)
-            return self.run_tool(harness.bin_path("keyway-cli"), *args, "--meta", self.meta.wait_leader().addr, env=env)
-
         c, other = self.client(), self.enterContext(self.start_proxy(self.settings).client())
         wait_until(lambda: len(c.ok("KEYWAY", "PROXIES")) == 2)
         c.ok("CONFIG", "RESETSTAT")
-        self.assertIn("No hot keys found", cli("hotkeys"))
+        self.assertIn("No hot keys found", self.cli("hotkeys"))
         c.pipeline([("INCR", "here")] * 500)
         other.pipeline([("SADD", "there", 1)] * 500)
-        self.assertEqual({k["key"]: k["type"] for k in json.loads(cli("hotkeys", "--json"))["first"]}, {"here": "string", "there": "set"})
-        self.assertNotIn("there", cli("hotkeys", "--proxy", "127.0.0.1:%d" % self.proxy.port))
-        self.assertRegex(cli("slots"), r"(?s)BUSIEST SLOTS.*\b%d " % harness.slot_of("there"))
+        self.assertEqual({k["key"]: k["type"] for k in json.loads(self.cli("hotkeys", "--json"))["first"]}, {"here": "string", "there": "set"})
+        self.assertNotIn("there", self.cli("hotkeys", "--meta", self.meta.wait_leader().addr, "--proxy", "127.0.0.1:%d" % self.proxy.port))
+        self.assertRegex(self.cli("slots"), r"(?s)BUSIEST SLOTS.*\b%d " % harness.slot_of("there"))
 
     # ---- Prometheus
 
