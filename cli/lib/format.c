@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "cli/lib/report.h"
+#include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
 /* ---- Paragraphs and amounts */
@@ -59,12 +60,22 @@ const char *kw_cli_amount_bytes(char out[KW_CLI_AMOUNT_SIZE], unsigned long long
 }
 
 const char *kw_cli_amount_time(char out[KW_CLI_AMOUNT_SIZE], double us) {
-    if (us < 1000)
+    if (us <= 0)
+        out[0] = '\0';
+    else if (us < 1000)
         (void)snprintf(out, KW_CLI_AMOUNT_SIZE, "%.0fus", us);
     else if (us < 1000000)
         (void)snprintf(out, KW_CLI_AMOUNT_SIZE, us < 10000 ? "%.1fms" : "%.0fms", us / 1000);
     else
         (void)snprintf(out, KW_CLI_AMOUNT_SIZE, "%.1fs", us / 1000000);
+    return out;
+}
+
+const char *kw_cli_text(char out[KW_CLI_TEXT_SIZE], const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    (void)vsnprintf(out, KW_CLI_TEXT_SIZE, fmt, args);
+    va_end(args);
     return out;
 }
 
@@ -85,6 +96,10 @@ void kw_cli_table_text(struct kw_cli_table *table, const char *text) {
         if (c < ' ' || c > '~') table->all.data[at + i] = '?';
     }
     table->cells++;
+}
+
+void kw_cli_table_row(struct kw_cli_table *table, const char *const *cells) {
+    for (unsigned i = 0; table->titles[i] != NULL; i++) kw_cli_table_text(table, cells[i] != NULL ? cells[i] : "");
 }
 
 void kw_cli_table_number(struct kw_cli_table *table, long long number) {
@@ -110,6 +125,7 @@ static void cell_print(const struct kw_cli_table *table, unsigned column, const 
     bool last = table->titles[column + 1] == NULL;
     size_t len = strlen(text);
     int pad = (int)(widths[column] - len);
+    if (table->titles[column][0] == '\0') return;
     if (column > 0) kw_str_printf(out, "%*s", GAP, "");
     if (table->titles[column][0] == '>') {
         kw_str_printf(out, "%*s%s", pad, "", text);
@@ -141,7 +157,7 @@ void kw_cli_table_print(struct kw_cli_table *table, unsigned width, struct kw_st
     for (unsigned i = 0; i < table->cells; i++, cell += strlen(cell) + 1) {
         if (strlen(cell) > widths[i % columns]) widths[i % columns] = strlen(cell);
     }
-    for (unsigned i = 0; i + 1 < columns; i++) before_last += widths[i] + GAP;
+    for (unsigned i = 0; i + 1 < columns; i++) before_last += table->titles[i][0] != '\0' ? widths[i] + GAP : 0;
     if (width > 0) last_max = width > before_last + LAST_MIN_WIDTH ? width - before_last : LAST_MIN_WIDTH;
 
     for (unsigned i = 0; i < columns; i++) cell_print(table, i, title_text(table->titles[i]), widths, last_max, out);
@@ -155,6 +171,12 @@ void kw_cli_table_output(struct kw_cli_table *table, unsigned width) {
     struct kw_str out = {0};
     kw_cli_table_print(table, width, &out);
     kw_cli_output(&out);
+}
+
+void kw_cli_table_section(struct kw_cli_table *table, const char *heading, struct kw_str *out) {
+    if (table->cells == 0) return;
+    kw_str_append_text(out, heading);
+    kw_cli_table_print(table, kw_cli_screen_width(), out);
 }
 
 /* ---- JSON */

@@ -22,8 +22,20 @@ enum { KW_CLI_AMOUNT_SIZE = 24 };
 /* Formats a size such as "1.5 GB", in powers of 1024 like Redis. Returns `out`. */
 const char *kw_cli_amount_bytes(char out[KW_CLI_AMOUNT_SIZE], unsigned long long bytes);
 
-/* Formats a duration such as "33us", "1.1ms" or "2.0s". Returns `out`. */
+/* Formats a duration such as "33us", "1.1ms" or "2.0s", and 0 as "". Returns `out`. */
 const char *kw_cli_amount_time(char out[KW_CLI_AMOUNT_SIZE], double us);
+
+enum { KW_CLI_TEXT_SIZE = 1024 };
+
+/* Like snprintf(), but returns `out`. */
+const char *kw_cli_text(char out[KW_CLI_TEXT_SIZE], const char *fmt, ...) KW_PRINTF(2, 3);
+
+/* These format a function's argument. The text is valid until the end of the enclosing block or `if` branch. */
+#define KW_CLI_TEXT(...)            kw_cli_text((char[KW_CLI_TEXT_SIZE]){0}, __VA_ARGS__)
+#define KW_CLI_NUMBER(number)       KW_CLI_TEXT("%lld", (long long)(number))
+#define KW_CLI_PERCENT(part, total) KW_CLI_TEXT("%.1f%%", kw_cli_amount_percent(part, total))
+#define KW_CLI_BYTES(bytes)         kw_cli_amount_bytes((char[KW_CLI_AMOUNT_SIZE]){0}, (unsigned long long)(bytes))
+#define KW_CLI_TIME(us)             kw_cli_amount_time((char[KW_CLI_AMOUNT_SIZE]){0}, (double)(us))
 
 /* Returns `part` as a percentage of `total`, or 0 if `total` is 0. */
 double kw_cli_amount_percent(unsigned long long part, unsigned long long total);
@@ -32,7 +44,7 @@ double kw_cli_amount_percent(unsigned long long part, unsigned long long total);
 
 /*
  * Add cells row by row. Each column is as wide as its contents, and the last one is truncated if the table must fit a
- * width.
+ * width. Any other column is hidden if its title is empty.
  */
 
 enum { KW_CLI_TABLE_COLUMNS_MAX = 12 };
@@ -44,6 +56,10 @@ struct kw_cli_table {
     struct kw_str all;                                /* owned; all cells in order, each NUL-terminated */
 };
 
+/* Adds a row of texts. A cell that is missing, NULL or empty is shown as "-". */
+#define KW_CLI_ROW(table, ...) kw_cli_table_row(table, (const char *[KW_CLI_TABLE_COLUMNS_MAX]){__VA_ARGS__})
+void kw_cli_table_row(struct kw_cli_table *table, const char *const *cells);
+
 /* Adds the next cell. Empty text is shown as "-". */
 void kw_cli_table_text(struct kw_cli_table *table, const char *text);
 void kw_cli_table_number(struct kw_cli_table *table, long long number);
@@ -52,6 +68,8 @@ void kw_cli_table_format(struct kw_cli_table *table, const char *fmt, ...) KW_PR
 /* These fit the table to `width` columns (0 for no limit), append it to `out` or print it, and free its cells. */
 void kw_cli_table_print(struct kw_cli_table *table, unsigned width, struct kw_str *out);
 void kw_cli_table_output(struct kw_cli_table *table, unsigned width);
+/* Appends `heading` and the table, fitted to the terminal, unless the table has no rows. Frees its cells. */
+void kw_cli_table_section(struct kw_cli_table *table, const char *heading, struct kw_str *out);
 
 /* Fills the rest of the current row with empty cells. */
 void kw_cli_table_end_row(struct kw_cli_table *table);

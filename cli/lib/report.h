@@ -21,6 +21,9 @@ bool kw_report_error(const char *fmt, ...) KW_PRINTF(1, 2);
 /* Hides nothing, because a key name such as user:ann@example.com is not a login. It must not quote an argument. */
 void kw_report_key_error(const char *fmt, ...) KW_PRINTF(1, 2);
 
+/* Reports an error, and evaluates to `result`, for a caller that does not return a bool. */
+#define KW_FAIL(result, ...) (kw_report_error(__VA_ARGS__), result)
+
 /* Prints a progress line to standard output, or to standard error once the former is reserved for JSON. */
 void kw_report_progress(const char *fmt, ...) KW_PRINTF(1, 2);
 void kw_report_reserve_output(void);
