@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/resp/command_writer.h"
 #include "cli/connect/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
@@ -37,14 +38,15 @@ static bool has_more(const struct scanner *scanner) {
 
 static void send_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
     const redisReply *keys = kw_redis_at(scanner->page, 1);
+    struct kw_str pipeline = {0};
     if (scanner->node->link == NULL) return;
     for (size_t i = scanner->next; i < kw_redis_len(keys); i++) {
         for (unsigned q = 0; q < scan->query_count; q++)
-            (void)redisAppendCommand(scanner->node->link, scan->queries[q], keys->element[i]->str,
-                                     (size_t)keys->element[i]->len);
+            kw_resp_command(&pipeline, scan->queries[q], (int)keys->element[i]->len, keys->element[i]->str);
     }
-    if (has_more(scanner))
-        (void)redisAppendCommand(scanner->node->link, "SCAN %s COUNT %d", scanner->cursor, PAGE_KEYS);
+    if (has_more(scanner)) kw_resp_command(&pipeline, "SCAN %s COUNT %d", scanner->cursor, PAGE_KEYS);
+    if (pipeline.len > 0) (void)redisAppendFormattedCommand(scanner->node->link, pipeline.data, pipeline.len);
+    kw_str_deinit(&pipeline);
     kw_cli_pool_node_flush(scanner->node);
 }
 

@@ -18,7 +18,7 @@ struct kw_cli_key {
 };
 
 struct kw_cli_key_scan {
-    const char *queries[KW_CLI_KEYS_QUERIES_MAX]; /* formats that take the key, such as "PTTL %b" */
+    const char *queries[KW_CLI_KEYS_QUERIES_MAX]; /* formats that take the key, such as "PTTL %.*s" */
     unsigned query_count;
     unsigned share;              /* percentage of a node's time to use */
     unsigned long long max_keys; /* per node; 0 for no limit */

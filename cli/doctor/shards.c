@@ -197,7 +197,7 @@ static void on_key(void *ctx, const struct kw_cli_key *key) {
 
 static void check_keys(struct kw_cli_doctor *doctor) {
     struct kw_cli_key_scan scan = {
-        .queries = {[TYPE] = "TYPE %b", [TTL] = "PTTL %b"},
+        .queries = {[TYPE] = "TYPE %.*s", [TTL] = "PTTL %.*s"},
         .query_count = 2,
         .share = SAMPLE_SHARE,
         .max_keys = SAMPLE_KEYS,

@@ -95,7 +95,7 @@ static void progress(void *ctx, unsigned long long seen) {
 
 static void scan(struct ranks *ranks, const unsigned *nodes, unsigned count) {
     struct kw_cli_key_scan scan = {
-        .queries = {"OBJECT FREQ %b"},
+        .queries = {"OBJECT FREQ %.*s"},
         .query_count = 1,
         .share = request.share,
         .max_keys = request.sample,

@@ -185,7 +185,7 @@ static void finish_scan(struct scan *scan, struct kw_cli_node_pool *pool) {
 void kw_cli_memory_scan(struct kw_cli_memory *memory, struct kw_cli_node_pool *pool, unsigned limit_ms) {
     struct scan *scan = kw_calloc(1, sizeof(*scan));
     struct kw_cli_key_scan keys = {
-        .queries = {"MEMORY USAGE %b SAMPLES 64"},
+        .queries = {"MEMORY USAGE %.*s SAMPLES 64"},
         .query_count = 1,
         .share = SHARE_PERCENT,
         .limit_ms = limit_ms,
