@@ -38,7 +38,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .summary = "Diagnose problems and suggest fixes",
         .usage = "[HOST:PORT] [options]",
         .description = "Checks the Redis nodes, shards, slots, proxies, metadata nodes and a sample of the keys. "
-                       "Each finding explains the impact and how to fix it. The check takes a few seconds and "
+                       "Each finding explains the impact and how to fix it. The check takes under a minute and "
                        "changes nothing.\n\n"
                        "If you apply a suggested CONFIG SET, also run CONFIG REWRITE or edit the node's "
                        "configuration file. Otherwise a restart undoes the change.\n\n" WITHOUT_META,

@@ -213,6 +213,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     check_module(doctor);
     check_parked(doctor);
     check_cross_slot(doctor);
+    kw_cli_doctor_check_large_keys(doctor);
     kw_cli_doctor_sort(doctor);
 }
 

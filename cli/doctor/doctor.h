@@ -103,6 +103,8 @@ void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault faul
 /* The first fills in `samples`, which the second uses. */
 void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor);
+/* Call it last, because it takes long enough for `infos` to become stale. */
+void kw_cli_doctor_check_large_keys(struct kw_cli_doctor *doctor);
 
 /* Sorts the findings by subject, so that the output is stable. */
 void kw_cli_doctor_sort(struct kw_cli_doctor *doctor);

@@ -21,7 +21,7 @@
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
-enum { QUERY_MS = 5000, REPORT_S = 60 };
+enum { QUERY_MS = 5000, REPORT_S = 100 };
 enum { META = 1, PROXY = 2, NODE = 4, ALL = META | PROXY | NODE };
 
 static const char *output;

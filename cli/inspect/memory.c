@@ -3,12 +3,13 @@
  *
  * Only a scan of every key finds one large key among many small ones. MEMORY USAGE extrapolates from the first elements
  * of a key, and can be wrong a hundredfold, but measuring all of them blocks the node. So the scan samples a few, and
- * the largest keys are then measured again, one at a time, with as many samples as take a few milliseconds.
+ * every key that may have more elements is measured again, with as many samples as take a few milliseconds.
  */
 #include "cli/inspect/memory.h"
 
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -23,7 +24,12 @@
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
-enum { SHARE_PERCENT = 30, CANDIDATES = 200, SMALL_BYTES = 1024, SHOWN_BYTES = 60, DEFAULT_TOP = 10 };
+#define MEASURE_AGAIN "MEMORY USAGE %b SAMPLES 20000"
+
+enum { TOP_MAX = 200, SHOWN_BYTES = 60, DEFAULT_TOP = 10, NOTICE_KEYS = 100000 };
+enum { SHARE_PERCENT = 50 }; /* includes the time of this process and the network, so a node spends about half of it */
+enum { SMALL_BYTES = 1024 }; /* a smaller key has no more elements than the scan samples */
+enum { BATCH_BYTES = 1 << 20 }; /* of the keys in a pipeline; this limits their elements, and so the node's pause */
 enum { PREFIXES_MAX = 100000 }; /* prefixes of two segments may use half of these */
 
 /* ---- Scanning */
@@ -32,6 +38,7 @@ struct key {
     struct kw_str name; /* owned; as stored */
     unsigned node;
     long long bytes;
+    bool is_measured;
 };
 
 struct prefix {
@@ -44,8 +51,12 @@ struct prefix {
 
 struct scan {
     struct kw_cli_memory *memory;
+    struct kw_cli_node_pool *pool;
+    struct key *estimated; /* owned; the keys of this round that must be measured again */
+    size_t estimated_count;
+    bool needs_notice;
     struct kw_table prefixes;
-    struct key largest[CANDIDATES], *smallest; /* unordered */
+    struct key largest[TOP_MAX], *smallest; /* unordered */
     struct slot {
         long long keys, bytes;
         struct key largest;
@@ -84,42 +95,74 @@ static bool keep_larger(struct key *key, struct kw_arg name, unsigned node, long
     return true;
 }
 
-/* Adds a key to the totals, or corrects them if it was already counted with `old_bytes`. */
-static void count_key(struct scan *scan, struct kw_arg name, unsigned node, long long bytes, long long old_bytes) {
+static void count_key(struct scan *scan, struct kw_arg name, unsigned node, long long bytes) {
+    if (bytes <= 0) return; /* it was deleted */
     struct slot *slot = &scan->slots[kw_slot_of_key(name.data, name.len)];
-    slot->keys += old_bytes == 0;
-    slot->bytes += bytes - old_bytes;
+    slot->keys++;
+    slot->bytes += bytes;
     (void)keep_larger(&slot->largest, name, node, bytes);
     for (struct prefix *prefix = prefix_of(scan, name); prefix != NULL; prefix = prefix->parent) {
-        prefix->keys += old_bytes == 0;
-        prefix->bytes += bytes - old_bytes;
+        prefix->keys++;
+        prefix->bytes += bytes;
+    }
+    if (!keep_larger(scan->smallest, name, node, bytes)) return;
+    for (struct key *other = scan->largest; other < scan->largest + TOP_MAX; other++) {
+        if (other->bytes < scan->smallest->bytes) scan->smallest = other;
     }
 }
 
 static void on_key(void *ctx, const struct kw_cli_key *key) {
     struct scan *scan = ctx;
-    struct kw_arg name = {key->name->str, key->name->len};
-    long long bytes = kw_redis_int(key->replies[0], 0);
+    struct key found = {.node = key->node, .bytes = kw_redis_int(key->replies[0], 0)};
     scan->memory->is_partial |= kw_redis_is(key->replies[0], REDIS_REPLY_ERROR);
-    if (bytes <= 0) return;
-    count_key(scan, name, key->node, bytes, 0);
-    if (!keep_larger(scan->smallest, name, key->node, bytes)) return;
-    for (struct key *other = scan->largest; other < scan->largest + CANDIDATES; other++) {
-        if (other->bytes < scan->smallest->bytes) scan->smallest = other;
+    if (found.bytes <= SMALL_BYTES) {
+        count_key(scan, (struct kw_arg){key->name->str, key->name->len}, key->node, found.bytes);
+        return;
     }
+    kw_str_append(&found.name, key->name->str, key->name->len);
+    scan->estimated = kw_realloc(scan->estimated, (scan->estimated_count + 1) * sizeof(found));
+    scan->estimated[scan->estimated_count++] = found;
 }
 
 static struct kw_arg name_of(const struct key *key) {
     return (struct kw_arg){key->name.len > 0 ? key->name.data : "", key->name.len};
 }
 
-static void measure_again(struct scan *scan, struct kw_cli_node_pool *pool, struct key *key) {
-    redisReply *reply = kw_cli_pool_node_command(&pool->nodes[key->node], "MEMORY USAGE %b SAMPLES 20000",
-                                                 name_of(key).data, key->name.len);
-    long long bytes = kw_redis_int(reply, key->bytes);
-    count_key(scan, name_of(key), key->node, bytes, key->bytes);
-    key->bytes = bytes;
+/* Frees the reply. */
+static void store_size(struct key *key, redisReply *reply) {
+    key->is_measured = reply != NULL && reply->type != REDIS_REPLY_ERROR;
+    if (key->is_measured) key->bytes = kw_redis_int(reply, 0);
     freeReplyObject(reply);
+}
+
+/* Measures and counts as many of the keys as fit in one pipeline. Returns their number. */
+static size_t measure_batch(struct scan *scan, struct key *keys, size_t count) {
+    struct kw_cli_pool_node *node = &scan->pool->nodes[keys->node];
+    struct key *end = keys;
+    for (long long bytes = 0; end < keys + count && end->node == keys->node && bytes < BATCH_BYTES; end++) {
+        bytes += end->bytes;
+        if (node->link != NULL) (void)redisAppendCommand(node->link, MEASURE_AGAIN, name_of(end).data, end->name.len);
+    }
+    for (struct key *key = keys; key < end; key++) store_size(key, kw_cli_pool_node_reply(node));
+    for (struct key *key = keys; key < end; key++) {
+        /* A single command waits for a script that has made the node reply BUSY. */
+        if (!key->is_measured)
+            store_size(key, kw_cli_pool_node_command(node, MEASURE_AGAIN, name_of(key).data, key->name.len));
+        scan->memory->is_partial |= !key->is_measured;
+        count_key(scan, name_of(key), key->node, key->bytes);
+        kw_str_deinit(&key->name);
+    }
+    return (size_t)(end - keys);
+}
+
+static void on_page(void *ctx, unsigned long long seen) {
+    struct scan *scan = ctx;
+    for (size_t i = 0; i < scan->estimated_count;)
+        i += measure_batch(scan, scan->estimated + i, scan->estimated_count - i);
+    scan->estimated_count = 0;
+    if (!scan->needs_notice || seen < NOTICE_KEYS) return;
+    scan->needs_notice = false;
+    kw_report_error("Looking for large keys. Press Ctrl-C to skip the rest.");
 }
 
 /* ---- Ranking */
@@ -161,12 +204,11 @@ static int largest_first(const void *a, const void *b) {
 /* Fills in the results, and frees the scan. */
 static void finish_scan(struct scan *scan, struct kw_cli_node_pool *pool) {
     struct kw_cli_memory_list *lists = scan->memory->lists;
-    const size_t sizes[] = {[KW_CLI_MEMORY_KEYS] = CANDIDATES,
+    const size_t sizes[] = {[KW_CLI_MEMORY_KEYS] = TOP_MAX,
                             [KW_CLI_MEMORY_PREFIXES] = scan->prefixes.count + 1,
                             [KW_CLI_MEMORY_SLOTS] = KW_SLOT_COUNT};
     for (unsigned i = 0; i < KW_CLI_MEMORY_GROUPS; i++) lists[i].rows = kw_calloc(sizes[i], sizeof(*lists[i].rows));
-    for (struct key *key = scan->largest; key < scan->largest + CANDIDATES; key++) {
-        if (key->bytes > SMALL_BYTES) measure_again(scan, pool, key);
+    for (struct key *key = scan->largest; key < scan->largest + TOP_MAX; key++) {
         add_row(&lists[KW_CLI_MEMORY_KEYS], pool, key, 1, key->bytes);
         kw_str_deinit(&key->name);
     }
@@ -179,6 +221,7 @@ static void finish_scan(struct scan *scan, struct kw_cli_node_pool *pool) {
     list_prefixes(&scan->prefixes, &lists[KW_CLI_MEMORY_PREFIXES]);
     for (unsigned i = 0; i < KW_CLI_MEMORY_GROUPS; i++)
         qsort(lists[i].rows, lists[i].count, sizeof(*lists[i].rows), largest_first);
+    kw_free(scan->estimated);
     kw_free(scan);
 }
 
@@ -190,14 +233,20 @@ void kw_cli_memory_scan(struct kw_cli_memory *memory, struct kw_cli_node_pool *p
         .share = SHARE_PERCENT,
         .limit_ms = limit_ms,
         .on_key = on_key,
+        .on_page = on_page,
         .ctx = scan,
     };
     uint64_t started_ms = kw_clock_ms();
     *memory = (struct kw_cli_memory){0};
     scan->memory = memory;
     scan->smallest = scan->largest;
+    scan->pool = pool;
+    scan->needs_notice = limit_ms > 0 && isatty(STDERR_FILENO);
+    kw_cli_screen_catch_signals();
     (void)kw_cli_keys_scan(pool, pool->primaries, pool->shard_count, &keys);
     memory->is_partial |= kw_cli_screen_interrupted() || (limit_ms > 0 && kw_clock_ms() - started_ms >= limit_ms);
+    for (const unsigned *primary = pool->primaries; primary < pool->primaries + pool->shard_count; primary++)
+        memory->is_partial |= pool->nodes[*primary].link == NULL || pool->nodes[*primary].rejects_scan;
     finish_scan(scan, pool);
 }
 
@@ -300,7 +349,7 @@ static json_t *list_nodes(struct kw_cli_node_pool *pool, struct kw_str *out) {
 static unsigned top = DEFAULT_TOP;
 
 static const struct kw_cli_option options[] = {
-    {"top", "N", "Show N rows of each ranking (default: 10)", .number = &top, .min = 1, .max = CANDIDATES},
+    {"top", "N", "Show N rows of each ranking (default: 10)", .number = &top, .min = 1, .max = TOP_MAX},
     KW_CLI_NODE_POOL_OPTIONS,
     {0},
 };
@@ -319,9 +368,8 @@ static int run(struct kw_cli_context *cli) {
     json_t *nodes = list_nodes(&cli->pool, &out);
     kw_str_append_text(&out, "\nScanning all keys. Press Ctrl-C to see the results so far.\n");
     if (!cli->json) kw_cli_output(&out);
-    kw_cli_screen_catch_signals();
     kw_cli_memory_scan(&memory, &cli->pool, 0);
-    memory.is_partial |= kw_cli_node_pool_report_unreachable(&cli->pool);
+    (void)kw_cli_node_pool_report_unreachable(&cli->pool);
     for (enum kw_cli_memory_group group = 0; group < KW_CLI_MEMORY_GROUPS; group++)
         kw_cli_memory_print(&memory, group, top, &out);
     kw_str_printf(&out, "\nMeasured %llu key%s.\n", memory.keys, KW_CLI_PLURAL(memory.keys));

@@ -5,7 +5,7 @@
 
 #include "cli/connect/node_pool.h"
 
-enum { KW_CLI_MEMORY_QUICK_MS = 10000 }; /* the time limit for commands that have more to show */
+enum { KW_CLI_MEMORY_LIMIT_MS = 45000 }; /* the time limit for commands that have more to show */
 
 enum kw_cli_memory_group { KW_CLI_MEMORY_KEYS, KW_CLI_MEMORY_PREFIXES, KW_CLI_MEMORY_SLOTS, KW_CLI_MEMORY_GROUPS };
 
@@ -26,7 +26,7 @@ struct kw_cli_memory {
     bool is_partial; /* the scan was cut short, or a node rejected a command */
 };
 
-/* Scans the primaries for at most `limit_ms` (0 for no limit). Overwrites `memory`. */
+/* Scans the primaries for at most `limit_ms` (0 for no limit), or until Ctrl-C. Overwrites `memory`. */
 void kw_cli_memory_scan(struct kw_cli_memory *memory, struct kw_cli_node_pool *pool, unsigned limit_ms);
 void kw_cli_memory_deinit(struct kw_cli_memory *memory);
 

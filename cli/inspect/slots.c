@@ -248,7 +248,7 @@ static void print(struct map *map, struct kw_str *out) {
     unsigned unassigned = KW_SLOT_COUNT - map->pool->topology->owned_slots;
     if (unassigned > 0) kw_str_printf(out, "Unassigned slots: %u. Run `keyway-cli doctor` for details.\n", unassigned);
     kw_cli_memory_print(&map->memory, KW_CLI_MEMORY_SLOTS, top, out);
-    if (map->memory.is_partial)
+    if (map->memory.is_partial && map->memory.keys < map->keys)
         kw_str_printf(out, "Only %llu of %llu keys were measured. Run `keyway-cli memory` to measure all.\n",
                       map->memory.keys, map->keys);
     kw_str_append_text(out, "\nSLOTS WITH THE MOST KEYS\n");
@@ -305,7 +305,7 @@ static int inspect(struct map *map, const struct kw_cli_context *cli) {
     kw_cli_hot_fetch(&map->hot, map->pool, cli->only_proxy, "HOTSLOTS", top);
     for (unsigned round = 0; round < ROUNDS; round++) keys_count(map, round);
     fetch_node_stats(map);
-    kw_cli_memory_scan(&map->memory, map->pool, KW_CLI_MEMORY_QUICK_MS);
+    kw_cli_memory_scan(&map->memory, map->pool, KW_CLI_MEMORY_LIMIT_MS);
     qsort(map->slots, KW_SLOT_COUNT, sizeof(*map->slots), by_keys);
     fetch_example_keys(map);
     if (cli->json)

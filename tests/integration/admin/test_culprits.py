@@ -8,6 +8,7 @@ import json
 import os
 import re
 import threading
+import time
 
 import harness
 import pytest
@@ -137,9 +138,30 @@ class Tools(Deployment):
         self.assertAlmostEqual(memory["largest_keys"][0]["bytes"], 13e6, delta=2e6)
         self.assertEqual([(row["name"], row["keys"]) for row in memory["prefixes"][:2]], [("audit:*", 1), ("user:*", 20000)])
         self.assertRegex(self.cli("memory"), r"LARGEST KEYS\n.*\n.* audit:log")
-        self.assertRegex(self.wait_cli("audit:log", "slots"), r"MOST MEMORY\n.*\n.* %d .* audit:log" % slot)
-        self.assertRegex(self.wait_cli("audit:log", "doctor"), r"audit:log .*very large key")
+        self.assertRegex(self.cli("slots"), r"MOST MEMORY\n.*\n.* %d .* audit:log" % slot)
+        self.assertRegex(self.cli("doctor"), r"audit:log .*very large key")
         self.assertRegex(self.cli("status"), r"%s .* \d\d\.\d MB" % self.cluster.owner(slot).addr)
+
+    def test_large_key_is_found_among_keys_that_look_larger(self):
+        self.fill()
+        self.client().pipeline([("SETRANGE", "image:%d" % i, 400000, "x") for i in range(210)])
+        self.assertEqual(json.loads(self.cli("memory", "--json"))["largest_keys"][0]["name"], "audit:log")
+        self.assertRegex(self.cli("doctor"), r"audit:log .*very large key")
+
+    @pytest.mark.timing
+    @pytest.mark.release_only
+    def test_large_key_is_found_among_a_million_keys(self):
+        self.fill()
+        node = self.cluster.owner(harness.slot_of("audit:log"))
+        self.addCleanup(node, "FLUSHALL", "ASYNC")
+        for i in range(50):
+            node("DEBUG", "POPULATE", 20000, "small:{audit:log}:%d" % i)
+        cpu_s = lambda: sum(float(node.info("cpu")["used_cpu_" + mode]) for mode in ("user", "sys"))
+        started, before = time.monotonic(), cpu_s()
+        doctor = self.cli("doctor")
+        self.assertLess(cpu_s() - before, 0.35 * (time.monotonic() - started))
+        self.assertRegex(doctor, r"audit:log .*very large key")
+        self.assertNotIn("The sizes of all but", doctor)
 
     def test_lagging_replica_is_named(self):
         (replica,) = self.cluster.replicas_of(self.cluster.primary_of(0))
