@@ -372,13 +372,29 @@ static const char *text_of(const json_t *row, const char *name) {
     return text != NULL ? text : "";
 }
 
-/* Inserts a row in order of execution time. The proxies read the same logs, but only some of them know the sender. */
+/* Returns the union of two lists of users, which are separated by spaces. */
+static json_t *merge_users(const char *some, const char *others) {
+    struct kw_str all = {0};
+    kw_str_append_text(&all, some);
+    for (struct kw_arg rest = kw_arg_of(others); rest.len > 0;) {
+        struct kw_arg user = kw_arg_cut(&rest, ' ');
+        if (strstr(KW_CLI_TEXT(" %s ", some), KW_CLI_TEXT(" %.*s ", (int)user.len, user.data)) == NULL)
+            kw_str_printf(&all, "%s%.*s", all.len > 0 ? " " : "", (int)user.len, user.data);
+    }
+    json_t *merged = kw_json_text(all.len > 0 ? all.data : "");
+    kw_str_deinit(&all);
+    return merged;
+}
+
+/* Inserts a row in order of execution time. The proxies read the same logs, but each knows only its own senders. */
 static void add_culprit(json_t *list, json_t *row) {
     size_t at = 0;
     for (size_t i = 0; i < json_array_size(list); i++) {
-        const json_t *other = json_array_get(list, i);
+        json_t *other = json_array_get(list, i);
         if (number_of(other, "id") != number_of(row, "id")) continue;
-        if (strlen(text_of(other, "user")) >= strlen(text_of(row, "user"))) return;
+        json_t *users = merge_users(text_of(other, "user"), text_of(row, "user"));
+        if (strlen(text_of(other, "user")) >= strlen(text_of(row, "user"))) json_object_update(row, other);
+        json_object_set_new(row, "user", users);
         json_array_remove(list, i);
     }
     while (at < json_array_size(list) &&

@@ -57,10 +57,11 @@ function readHot(lists, shards) {
   return highest([...merged.values()], "share");
 }
 
-// The proxies read the same logs, but only some of them know who sent a command.
+// The proxies read the same logs, but each knows only its own senders.
 function readCulprits(reports) {
   const rows = reports.flatMap((report) => report.culprits).sort((a, b) => a.user.length - b.user.length);
-  return highest([...new Map(rows.map((row) => [row.id, row])).values()], "execution_us");
+  const users = (id) => new Set(rows.filter((row) => row.id === id && row.user).flatMap((row) => row.user.split(" ")));
+  return highest([...new Map(rows.map((row) => [row.id, { ...row, user: [...users(row.id)].join(" ") }])).values()], "execution_us");
 }
 
 function readMemoryScan(text) {

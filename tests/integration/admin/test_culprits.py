@@ -233,6 +233,24 @@ class Page(Deployment):
         self.check_layout(page, "node")
 
 
+class SeveralProxies(Deployment):
+    def test_ranking_counts_a_call_once_and_lists_the_users_of_all_proxies(self):
+        other = self.start_proxy(self.settings)
+        admins, key = [self.client(), self.enterContext(other.client())], self.key("order")
+        wait_until(lambda: len(admins[0].ok("KEYWAY", "PROXIES")) == 2)
+        page = Browser()
+        self.addCleanup(page.close)
+        page.open(page_url(port_of(self.meta.wait_leader())))
+        for c in [self.billing(), admins[1]] * 2:
+            c.ok("EVAL", REPORT.replace("0.5", "0.1"), 1, key)
+        for admin in admins:
+            wait_until(lambda: any(row["script"] == "report" for row in rows(admin.ok("KEYWAY", "CULPRITS"))))
+        (row,) = [row for row in json.loads(self.cli("top", "--once", "--json"))["culprits"] if row["script"] == "report"]
+        self.assertEqual(sorted(row["user"].split()), ["billing", "default"])
+        self.assertIn(row["calls"], (3, 4))  # a proxy reads the log only after its own slow requests
+        page.wait_text("#culprits", "billing", "default")
+
+
 class HostFailure(Deployment):
     def test_follower_shows_traffic_while_hosts_fail(self):
         clients = [self.client()]
