@@ -210,7 +210,7 @@ static void gauges_read(struct top_source *source, const char *info) {
     source->in_flight = kw_redis_info_number(info, "requests_in_flight");
     source->waiting = kw_redis_info_number(info, "requests_waiting");
     double cpu_s = info_seconds(info, "used_cpu_user_main_thread") + info_seconds(info, "used_cpu_sys_main_thread");
-    source->cpu_s = cpu_s > source->cpu_before_s ? cpu_s - source->cpu_before_s : 0;
+    source->cpu_s = source->seen && cpu_s > source->cpu_before_s ? cpu_s - source->cpu_before_s : 0;
     source->cpu_before_s = cpu_s;
 }
 
@@ -260,7 +260,7 @@ static void find_busy_nodes(struct top *top) {
         if (source->shard == 0 || source->at == NULL || source->reachable || source->busy) continue;
         if (nodes == NULL) nodes = kw_cli_meta_call(top->cli->pool.meta, KW_CLI_META_ANY, "NODES", NULL);
         if (nodes == NULL) return;
-        source->busy = kw_redis_map_int(kw_redis_find_map(nodes, "address", source->address), "busy", 0) == 1;
+        source->busy = kw_redis_map_int(kw_redis_find_map(nodes, "id", source->at->topo->id), "busy", 0) == 1;
         if (source->busy) top->opened_ms = 0; /* reconnect at the next refresh */
     }
 }

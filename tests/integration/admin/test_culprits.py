@@ -7,6 +7,7 @@ import contextlib
 import json
 import os
 import re
+import subprocess
 import threading
 import time
 
@@ -249,6 +250,24 @@ class SeveralProxies(Deployment):
         self.assertEqual(sorted(row["user"].split()), ["billing", "default"])
         self.assertIn(row["calls"], (3, 4))  # a proxy reads the log only after its own slow requests
         page.wait_text("#culprits", "billing", "default")
+
+
+class BusyNode(Deployment):
+    def test_top_calls_it_busy_and_then_measures_only_one_interval(self):
+        node = self.cluster.primary_of(0)
+        probe = self.enterContext(node.client())
+        self.enterContext(node.client()).cmd("EVAL", "while true do end", 0)
+        try:
+            wait_until(lambda: "BUSY" in str(probe("PING")))
+            self.assertRegex(self.cli("top", "--once", "--interval", "100ms"), node.addr + " +busy ")
+            argv = [harness.bin_path("keyway-cli"), "top", "--json", "--interval", "100ms", "--meta", self.meta.addresses()[0]]
+            top = self.enterContext(subprocess.Popen(argv, stdout=subprocess.PIPE, env=dict(os.environ, KEYWAY_META_SECRET=SECRET)))
+            self.addCleanup(top.terminate)
+            samples = (row for line in top.stdout for row in json.loads(line)["nodes"] if row["address"] == node.addr)
+            self.assertTrue(next(samples)["busy"])
+        finally:
+            node("SCRIPT", "KILL")
+        self.assertEqual(next(row for row in samples if row["answers"])["cpu_s"], 0)
 
 
 class HostFailure(Deployment):
