@@ -36,7 +36,7 @@ static redisReply *query_proxy(const char *address, const char *subcommand, unsi
     redisReply *reply = kw_cli_link_ask(&kw_cli_credentials()->proxy, address, KW_CLI_PROXY_TIMEOUT_MS, command, error);
     if (kw_redis_is(reply, REDIS_REPLY_ARRAY)) return reply;
     kw_report_error("The results do not include samples from proxy %s: %s", address,
-                    reply != NULL ? kw_redis_string(reply) : error);
+                    kw_redis_error(reply, reply != NULL ? "unexpected reply" : error));
     freeReplyObject(reply);
     return NULL;
 }

@@ -44,12 +44,18 @@ static int show(struct kw_cli_context *cli, const char *stored) {
     return KW_EXIT_OK;
 }
 
+static bool has_database(const struct kw_cli_naming *naming) {
+    if (database < naming->databases) return true;
+    return kw_report_error("Database %u does not exist, because the proxy has 'databases %u'.", database,
+                           naming->databases);
+}
+
 static int run(struct kw_cli_context *cli) {
     struct kw_cli_naming naming;
     struct kw_arg key = kw_arg_of(cli->args[0]);
     struct kw_str stored = {0};
     int code = KW_EXIT_FAILED;
-    if (kw_cli_naming_read(&naming, cli->proxy) &&
+    if (kw_cli_naming_read(&naming, cli->proxy) && has_database(&naming) &&
         kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, true, cli->command)) {
         struct kw_namespace families = {.families = naming.families};
         kw_namespace_append_stored(database > 0 ? kw_namespace_get(database) : &families, &key, &stored);

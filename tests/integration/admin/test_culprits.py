@@ -185,6 +185,17 @@ class Tools(Deployment):
             self.assertEqual((found["primary"], found["type"], node("GET", found["stored"])), (node.addr, "string", b"%d" % database))
         self.assertIn("does not exist", self.cli("locate", "missing"))
 
+    def test_errors_of_locate_and_hotkeys_have_a_reason(self):
+        cluster = harness.Cluster(1)
+        self.addCleanup(cluster.stop)
+
+        def errors(proxy, *args):
+            argv = [harness.bin_path("keyway-cli"), *args, "--proxy", "127.0.0.1:%d" % proxy.port]
+            return subprocess.run(argv, capture_output=True, text=True, timeout=60).stderr
+
+        self.assertIn("Database 5 does not exist", errors(self.start_proxy({"databases": 2}, cluster), "locate", "key", "--db", "5"))
+        self.assertIn("NOAUTH", errors(self.proxy, "hotkeys", self.cluster.primary_of(0).addr))
+
     def test_status_shows_raft_details_only_on_request(self):
         brief, verbose = self.cli("status"), self.cli("status", "--verbose")
         for word in ("term ", "TERM", "APPLIED", "format level", "OFFSET"):
