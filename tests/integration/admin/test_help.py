@@ -95,7 +95,7 @@ class CliHelp(harness.unittest.TestCase):
         cls.pages = cli_reference.help_pages(cls.program)
 
     def test_every_page_is_reachable(self):
-        defined = re.findall(r'\.name = "([a-z -]+)"', (docs.REPO / "cli/command/help_pages.c").read_text())
+        defined = re.findall(r'\{"([a-z -]+)",', (docs.REPO / "cli/command/help_pages.c").read_text())
         self.assertEqual(sorted(self.pages), sorted(["", *defined]))
 
     def test_every_page_has_the_same_layout(self):
