@@ -110,7 +110,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
         kw_cli_doctor_add(doctor, KW_FAULT_METADATA, line.data, NULL, "keyway-cli status");
         at += line.len;
     }
-    doctor->unavailable_slots = (unsigned)kw_cli_status_unavailable_slots(&status);
+    doctor->unavailable_slots = (unsigned)status.unavailable_slots;
     doctor->is_attached = kw_redis_map_int(status.status, "attached", 0) != 0;
     check_failover_pause(doctor, kw_redis_map_int(status.status, "failover_pause_ms", 0));
     add_culprit(doctor, kw_redis_map_string(status.status, "culprit"));
@@ -239,7 +239,7 @@ static int run(struct kw_cli_context *cli) {
     if (cli->json)
         kw_cli_json_print(kw_cli_doctor_json(&doctor));
     else
-        kw_cli_doctor_print(&doctor, kw_cli_screen_width(), &out);
+        kw_cli_doctor_print(&doctor, &out);
     kw_cli_output(&out);
     int code = kw_cli_doctor_count_problems(&doctor) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
     doctor_deinit(&doctor);

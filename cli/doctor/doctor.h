@@ -111,5 +111,5 @@ void kw_cli_doctor_sort(struct kw_cli_doctor *doctor);
 
 /* Returns the number of faults, excluding recommendations. */
 unsigned kw_cli_doctor_count_problems(const struct kw_cli_doctor *doctor);
-void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, struct kw_str *out);
+void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, struct kw_str *out);
 json_t *kw_cli_doctor_json(const struct kw_cli_doctor *doctor); /* returns a new reference */

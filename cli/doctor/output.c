@@ -266,12 +266,12 @@ unsigned kw_cli_doctor_count_problems(const struct kw_cli_doctor *doctor) {
 
 /* ---- Text output */
 
-static void fault_print(const struct group *group, unsigned width, struct kw_str *out) {
+static void fault_print(const struct group *group, struct kw_str *out) {
     KW_ASSERT(group->count > 0);
     const char *why = fault_texts[group->fault].why, *command = group->first->command;
     kw_str_append_text(out, "\n");
-    kw_cli_paragraph_print(out, is_problem(group->fault) ? "  ! " : "  - ", group->text.data, group->text.len, width);
-    kw_cli_paragraph_print(out, "    ", why, strlen(why), width);
+    kw_cli_paragraph_print(out, is_problem(group->fault) ? "  ! " : "  - ", kw_arg_of(group->text.data));
+    kw_cli_paragraph_print(out, "    ", kw_arg_of(why));
     if (command[0] == '\0') return;
     kw_str_printf(out, "      %s", command);
     if (group->count > 1 && strncmp(command, "redis-cli", 9) == 0)
@@ -279,7 +279,7 @@ static void fault_print(const struct group *group, unsigned width, struct kw_str
     kw_str_append_text(out, "\n");
 }
 
-void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, struct kw_str *out) {
+void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, struct kw_str *out) {
     unsigned problems = count_groups(doctor, true), advice = count_groups(doctor, false);
     if (problems == 0) kw_str_append_text(out, "No problems found");
     if (problems > 0) kw_str_printf(out, "%u problem%s found", problems, KW_CLI_PLURAL(problems));
@@ -289,13 +289,13 @@ void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, str
     if (doctor->pool->meta != NULL)
         kw_str_printf(out, ", %u %s", doctor->proxies, doctor->proxies == 1 ? "proxy" : "proxies");
     kw_str_printf(out, " and %llu of %llu key%s.\n", doctor->sampled, doctor->keys, KW_CLI_PLURAL(doctor->keys));
-    for (struct group group = {0}; next_group(doctor, &group);) fault_print(&group, width, out);
+    for (struct group group = {0}; next_group(doctor, &group);) fault_print(&group, out);
     if (kw_redis_len(doctor->shards) > 0) {
         kw_str_append_text(out, "\n");
-        kw_cli_status_exposure_print(doctor->shards, width, out);
+        kw_cli_status_exposure_print(doctor->shards, out);
     }
     if (doctor->skipped.len > 0) kw_str_append_text(out, "\nNot checked:\n");
-    kw_cli_paragraphs_print(out, "  ? ", &doctor->skipped, width);
+    kw_cli_paragraphs_print(out, "  ? ", &doctor->skipped);
 }
 
 /* ---- JSON output */

@@ -36,7 +36,7 @@ void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out) {
     kw_str_printf(out, ". %s", kw_redis_map_string(row, "reason"));
 }
 
-void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, unsigned width, struct kw_str *out) {
+void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, struct kw_str *out) {
     for (size_t i = 0; i < kw_redis_len(rows) && i < limit; i++) {
         const redisReply *row = kw_redis_at(rows, i), *example = kw_redis_map_get(row, "example");
         const char *fix = kw_redis_map_string(row, "fix");
@@ -46,7 +46,7 @@ void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy
             kw_str_append_text(&text, " Example: ");
             kw_cli_json_append(&text, kw_cli_json_value(example)); /* names may have any bytes */
         }
-        kw_cli_paragraph_print(out, "- ", text.data, text.len, width);
+        kw_cli_paragraph_print(out, "- ", kw_arg_of(text.data));
         if (fix[0] != '\0') kw_str_printf(out, "    %s%s%s\n", fix, proxy ? " --proxy " : "", proxy ? proxy : "");
         kw_str_deinit(&text);
     }
@@ -56,8 +56,7 @@ static void print_advice(const redisReply *rows) {
     struct kw_str out = {0};
     char proxy[KW_CLI_ADDRESS_SIZE];
     if (kw_redis_len(rows) == 0) puts("No cross-slot operations were sampled in the last minute.");
-    kw_cli_advice_print(rows, SIZE_MAX, kw_cli_address_format(proxy, kw_cli.host, kw_cli.port), kw_cli_screen_width(),
-                        &out);
+    kw_cli_advice_print(rows, SIZE_MAX, kw_cli_address_format(proxy, kw_cli.host, kw_cli.port), &out);
     kw_cli_output(&out);
 }
 

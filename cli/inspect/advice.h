@@ -7,8 +7,5 @@
 redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool);
 /* Appends a sentence with the rate and the cost of one of its rows. */
 void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out);
-/*
- * Appends up to `limit` of its rows, wrapped to `width` columns (0 for no limit). The suggested commands use the
- * address `proxy`, unless that is NULL.
- */
-void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, unsigned width, struct kw_str *out);
+/* Appends up to `limit` of its rows. The suggested commands use the address `proxy`, unless that is NULL. */
+void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, struct kw_str *out);

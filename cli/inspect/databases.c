@@ -16,13 +16,10 @@ static void print_databases(const redisReply *databases) {
         const redisReply *row = kw_redis_at(databases, i);
         long long keys = kw_redis_map_int(row, "keys", 0), share = kw_redis_map_int(row, "share-percent", 0);
         if (i > 0 && keys == 0) continue;
-        kw_cli_table_number(&table, (long long)i);
-        kw_cli_table_number(&table, keys);
-        kw_cli_table_text(&table, kw_redis_map_string(row, "shard"));
-        kw_cli_table_format(&table, "%lld%%", share);
-        kw_cli_table_number(&table, kw_redis_map_int(row, "commands", 0));
-        bool spread = strcmp(kw_redis_map_string(row, "shard"), "all") == 0;
-        if (!spread && keys >= LARGE_KEYS && share >= LARGE_SHARE) {
+        const char *shard = kw_redis_map_string(row, "shard");
+        KW_CLI_ROW(&table, KW_CLI_NUMBER(i), KW_CLI_NUMBER(keys), shard, KW_CLI_TEXT("%lld%%", share),
+                   KW_CLI_NUMBER(kw_redis_map_int(row, "commands", 0)));
+        if (strcmp(shard, "all") != 0 && keys >= LARGE_KEYS && share >= LARGE_SHARE) {
             kw_str_printf(&out,
                           "Database %zu holds most of the keys on its shard. If it is a cache, use database 0 or list "
                           "it in 'databases-spread' to distribute it across all shards.\n",

@@ -66,14 +66,8 @@ static void rank(struct ranks *ranks, const char *name, size_t len, unsigned nod
     uint64_t at = ranks->count < request.top ? ranks->count++ : request.top - 1;
     kw_free(ranks->top[at].name);
     for (; at > 0 && ranks->top[at - 1].score < number; at--) ranks->top[at] = ranks->top[at - 1];
-    ranks->top[at] = (struct ranked){
-        .name = kw_strndup(name, len),
-        .len = len,
-        .node = node,
-        .score = number,
-        .elements = -1,
-        .ttl_ms = -1,
-    };
+    ranks->top[at] =
+        (struct ranked){.name = kw_strndup(name, len), .len = len, .node = node, .score = number, .elements = -1};
 }
 
 static void on_key(void *ctx, const struct kw_cli_key *key) {
@@ -142,12 +136,10 @@ static void print(const struct ranks *ranks) {
         const struct ranked *key = &ranks->top[i];
         struct kw_str name = {0};
         kw_cli_keys_format(&name, key->name, key->len, SIZE_MAX);
-        kw_cli_table_number(&table, key->score);
-        kw_cli_table_text(&table, key->type);
-        kw_cli_table_format(&table, key->elements < 0 ? "-" : "%lld", key->elements);
-        kw_cli_table_format(&table, key->ttl_ms < 0 ? "-" : "%llds", key->ttl_ms / 1000);
-        kw_cli_table_number(&table, ranks->pool->nodes[key->node].shard);
-        kw_cli_table_text(&table, name.len > 0 ? name.data : "");
+        KW_CLI_ROW(&table, KW_CLI_NUMBER(key->score), key->type,
+                   key->elements < 0 ? NULL : KW_CLI_NUMBER(key->elements),
+                   key->ttl_ms < 0 ? NULL : KW_CLI_TEXT("%llds", key->ttl_ms / 1000),
+                   KW_CLI_NUMBER(ranks->pool->nodes[key->node].shard), name.data);
         kw_str_deinit(&name);
     }
     if (ranks->count > 0) kw_cli_table_output(&table, kw_cli_screen_width());

@@ -263,10 +263,12 @@ static const struct {
     const char *name, *heading;
     struct kw_cli_table table;
 } groups[] = {
-    [KW_CLI_MEMORY_KEYS] = {"largest_keys", "LARGEST KEYS", {.titles = {">MEMORY", ">SHARE", ">SLOT", "SHARD", "KEY"}}},
+    [KW_CLI_MEMORY_KEYS] = {"largest_keys",
+                            "LARGEST KEYS",
+                            {.titles = {">MEMORY", ">SHARE", "", ">SLOT", "SHARD", "KEY"}}},
     [KW_CLI_MEMORY_PREFIXES] = {"prefixes",
                                 "KEY PREFIXES WITH THE MOST MEMORY",
-                                {.titles = {">MEMORY", ">SHARE", ">KEYS", "PREFIX"}}},
+                                {.titles = {">MEMORY", ">SHARE", ">KEYS", "", "", "PREFIX"}}},
     [KW_CLI_MEMORY_SLOTS] = {"slots",
                              "SLOTS WITH THE MOST MEMORY",
                              {.titles = {">MEMORY", ">SHARE", ">KEYS", ">SLOT", "SHARD", "LARGEST KEY"}}},
@@ -275,21 +277,12 @@ static const struct {
 void kw_cli_memory_print(const struct kw_cli_memory *memory, enum kw_cli_memory_group group, size_t limit,
                          struct kw_str *out) {
     struct kw_cli_table table = groups[group].table;
-    char size[KW_CLI_AMOUNT_SIZE];
     for (size_t i = 0; i < memory->lists[group].count && i < limit; i++) {
         const struct kw_cli_memory_row *row = &memory->lists[group].rows[i];
-        kw_cli_table_text(&table, kw_cli_amount_bytes(size, row->bytes));
-        kw_cli_table_format(&table, "%.1f%%", kw_cli_amount_percent(row->bytes, memory->bytes));
-        if (group != KW_CLI_MEMORY_KEYS) kw_cli_table_format(&table, "%llu", row->keys);
-        if (group != KW_CLI_MEMORY_PREFIXES) {
-            kw_cli_table_number(&table, row->slot);
-            kw_cli_table_number(&table, row->shard);
-        }
-        kw_cli_table_text(&table, row->name);
+        KW_CLI_ROW(&table, KW_CLI_BYTES(row->bytes), KW_CLI_PERCENT(row->bytes, memory->bytes),
+                   KW_CLI_NUMBER(row->keys), KW_CLI_NUMBER(row->slot), KW_CLI_NUMBER(row->shard), row->name);
     }
-    if (table.cells == 0) return;
-    kw_str_printf(out, "\n%s\n", groups[group].heading);
-    kw_cli_table_print(&table, kw_cli_screen_width(), out);
+    kw_cli_table_section(&table, KW_CLI_TEXT("\n%s\n", groups[group].heading), out);
 }
 
 json_t *kw_cli_memory_json(const struct kw_cli_memory *memory, enum kw_cli_memory_group group, size_t limit) {

@@ -46,7 +46,7 @@ static void check_shards(struct kw_cli_status *status) {
     if (assigned < KW_SLOT_COUNT)
         kw_str_printf(&status->reasons, "%lld of %d slots are unassigned, so their keys are unavailable.\n",
                       KW_SLOT_COUNT - assigned, KW_SLOT_COUNT);
-    status->proxy_unavailable_slots = KW_SLOT_COUNT - served;
+    status->unavailable_slots = KW_SLOT_COUNT - served;
 }
 
 /* Sets `proxy_info` and `reached` if one of the target's proxies responds. For a status that was not `reached`. */
@@ -56,9 +56,11 @@ static void read_proxy(struct kw_cli_status *status, const struct kw_cli_target 
     redisContext *proxy = kw_cli_link_open_any_proxy(target->proxies, target->proxy_count, TIMEOUT_MS,
                                                      status->proxy_address, error, sizeof(error));
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway metadata");
-    status->proxy_warning = kw_cli_link_command(proxy, "KEYWAY CULPRITS WARNING");
+    redisReply *warning = kw_cli_link_command(proxy, "KEYWAY CULPRITS WARNING");
+    if (kw_redis_string(warning)[0] != '\0') json_array_append_new(status->warnings, kw_cli_json_value(warning));
+    freeReplyObject(warning);
     redisFree(proxy);
-    if (strstr(kw_redis_string(info), "\nproxy_id:") == NULL || info->type == REDIS_REPLY_ERROR) {
+    if (strstr(kw_redis_string(info), "\nproxy_id:") == NULL) {
         freeReplyObject(info);
         return;
     }
@@ -72,7 +74,7 @@ static void read_proxy(struct kw_cli_status *status, const struct kw_cli_target 
                       status->error);
 }
 
-static void proxy_view_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
+static void proxy_view_print(const struct kw_cli_status *status, struct kw_str *out) {
     const char *info = status->proxy_info->str;
     char version[64], link[16];
     struct kw_cli_info_shard shard;
@@ -86,15 +88,11 @@ static void proxy_view_print(const struct kw_cli_status *status, unsigned width,
         kw_str_append_text(out, "metadata  not configured\n");
     long long shards = kw_redis_info_number(info, "shards");
     kw_str_printf(out, "cluster   %lld shard%s, %lld of %d slots available\n\nSHARDS\n", shards, KW_CLI_PLURAL(shards),
-                  KW_SLOT_COUNT - status->proxy_unavailable_slots, KW_SLOT_COUNT);
-    while (kw_cli_info_next_shard(&info, &shard)) {
-        kw_cli_table_number(&table, shard.id);
-        kw_cli_table_text(&table, shard.primary);
-        kw_cli_table_text(&table, shard.state);
-        kw_cli_table_number(&table, shard.replicas);
-        kw_cli_table_number(&table, shard.slots);
-    }
-    kw_cli_table_print(&table, width, out);
+                  KW_SLOT_COUNT - status->unavailable_slots, KW_SLOT_COUNT);
+    while (kw_cli_info_next_shard(&info, &shard))
+        KW_CLI_ROW(&table, KW_CLI_NUMBER(shard.id), shard.primary, shard.state, KW_CLI_NUMBER(shard.replicas),
+                   KW_CLI_NUMBER(shard.slots));
+    kw_cli_table_print(&table, kw_cli_screen_width(), out);
 }
 
 /* Adds the details in `proxy_info` to `object`, and returns it. */
@@ -106,23 +104,13 @@ static json_t *proxy_view_json(const struct kw_cli_status *status, json_t *objec
                                                 kw_json_text(shard.primary), "slot_count", shard.slots, "replica_count",
                                                 shard.replicas, "down", strcmp(shard.state, "ok") != 0));
     }
-    json_t *warnings = json_array();
-    if (kw_redis_string(status->proxy_warning)[0] != '\0')
-        json_array_append_new(warnings, kw_cli_json_value(status->proxy_warning));
-    return kw_cli_json_add(object, "{sI so sn so so}", "unavailable_slots", status->proxy_unavailable_slots, "warnings",
-                           warnings, "metadata", "proxy", kw_json_text(status->proxy_address), "shards", shards);
+    return kw_cli_json_add(object, "{sn so so}", "metadata", "proxy", kw_json_text(status->proxy_address), "shards",
+                           shards);
 }
 
 /* ---- The view of the metadata service */
 
 enum { PROXY_UNRESPONSIVE_MS = 12000 };
-
-static redisReply *fetch_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
-    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
-    if (reply == NULL) reply = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
-    if (reply == NULL) (void)snprintf(status->error, sizeof(status->error), "%s", link->error);
-    return kw_cli_meta_keep(link, reply);
-}
 
 /* Fetches a list from any metadata node. A failure adds a reason. */
 static redisReply *fetch_list(struct kw_cli_status *status, struct kw_cli_meta_link *link, const char *subcommand) {
@@ -237,14 +225,12 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
 static void add_down_shards(struct kw_cli_status *status) {
     KW_REDIS_FOREACH (shard, status->shards) {
         long long slots = kw_redis_map_int(shard, "slot_count", 0);
-        struct kw_str outage = {0};
         if (kw_redis_map_int(shard, "down", 0) == 0) continue;
-        describe_outage(status, shard, &outage);
-        kw_cli_line_add(&status->reasons, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s %s",
-                        kw_cli_shard_number(shard), slots, KW_SLOT_COUNT,
-                        (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT, kw_redis_map_string(shard, "address"),
-                        outage.data);
-        kw_str_deinit(&outage);
+        kw_str_printf(&status->reasons, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s ",
+                      kw_cli_shard_number(shard), slots, KW_SLOT_COUNT,
+                      (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT, kw_redis_map_string(shard, "address"));
+        describe_outage(status, shard, &status->reasons);
+        kw_str_append_text(&status->reasons, "\n");
     }
 }
 
@@ -279,9 +265,11 @@ static void check_proxies(struct kw_cli_status *status) {
 }
 
 void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
-    memset(status, 0, sizeof(*status));
-    status->status = fetch_status(status, link);
-    status->reached = status->status != NULL;
+    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
+    if (reply == NULL) reply = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
+    *status =
+        (struct kw_cli_status){.reached = reply != NULL, .error = link->error, .status = kw_cli_meta_keep(link, reply)};
+    status->unavailable_slots = kw_redis_map_int(reply, "unavailable_slots", 0);
     if (status->reached) check_members(status, link);
 }
 
@@ -296,6 +284,9 @@ void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta
 /* Fetches and evaluates the status. Overwrites `status`. Free its contents with kw_cli_status_deinit. */
 static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     kw_cli_status_read_members(status, link);
+    status->warnings = json_array();
+    KW_REDIS_FOREACH (warning, kw_redis_map_get(status->status, "warnings"))
+        json_array_append_new(status->warnings, kw_json_text(kw_redis_string(warning)));
     if (!status->reached) {
         /* A rejected login is the user's problem, and must not make the cluster look degraded. */
         if (link->absent || link->code != KW_EINVALID) read_proxy(status, &link->target);
@@ -313,21 +304,17 @@ static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *l
 }
 
 void kw_cli_status_deinit(struct kw_cli_status *status) {
-    redisReply *replies[] = {status->status,     status->shards,     status->nodes,        status->proxies,
-                             status->operations, status->proxy_info, status->proxy_warning};
+    redisReply *replies[] = {status->status,  status->shards,     status->nodes,
+                             status->proxies, status->operations, status->proxy_info};
     for (size_t i = 0; i < KW_ARRAY_LEN(replies); i++) freeReplyObject(replies[i]);
     kw_str_deinit(&status->reasons);
-    memset(status, 0, sizeof(*status));
-}
-
-long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status) {
-    return kw_redis_map_int(status->status, "unavailable_slots", status->proxy_unavailable_slots);
+    json_decref(status->warnings);
 }
 
 /* Returns an enum kw_exit. */
 static int exit_code(const struct kw_cli_status *status) {
     if (!status->reached) return KW_EXIT_FAILED;
-    if (kw_cli_status_unavailable_slots(status) > 0) return KW_EXIT_DOWN;
+    if (status->unavailable_slots > 0) return KW_EXIT_DOWN;
     return status->reasons.len == 0 ? KW_EXIT_OK : KW_EXIT_DEGRADED;
 }
 
@@ -346,18 +333,15 @@ static const char *cluster_state_name(const struct kw_cli_status *status) {
     }
 }
 
-/* Adds a cell with `number`, or "-" if it is negative, which means unknown. */
-static void number_cell(struct kw_cli_table *table, long long number) {
-    kw_cli_table_format(table, number < 0 ? "-" : "%lld", number);
-}
+/* A negative number is unknown. */
+#define NUMBER_CELL(number) KW_CLI_TEXT((number) < 0 ? "-" : "%lld", (number))
 
 /* Formats slot ranges as "0-100 200 300-400". */
 static void ranges_print(const redisReply *ranges, struct kw_str *out) {
-    for (size_t i = 0; i < kw_redis_len(ranges); i++) {
-        const redisReply *range = kw_redis_at(ranges, i);
+    KW_REDIS_FOREACH (range, ranges) {
         long long first = kw_redis_int(kw_redis_at(range, 0), 0);
         long long last = kw_redis_int(kw_redis_at(range, 1), first);
-        kw_str_printf(out, "%s%lld", i > 0 ? " " : "", first);
+        kw_str_printf(out, "%s%lld", out->len > 0 ? " " : "", first);
         if (last != first) kw_str_printf(out, "-%lld", last);
     }
 }
@@ -373,71 +357,34 @@ static const char *node_state_name(const redisReply *node) {
     return kw_cli_node_is_out_of_sync(node) ? sync : "ok";
 }
 
-static void bytes_cell(struct kw_cli_table *table, long long bytes) {
-    char size[KW_CLI_AMOUNT_SIZE];
-    kw_cli_table_text(table, bytes >= 0 ? kw_cli_amount_bytes(size, (unsigned long long)bytes) : "");
-}
-
-static void memory_cell(struct kw_cli_table *table, const redisReply *node) {
-    long long used = kw_redis_map_int(node, "memory", -1), limit = kw_redis_map_int(node, "maxmemory", 0);
-    char size[KW_CLI_AMOUNT_SIZE];
-    if (limit > 0)
-        kw_cli_table_format(table, "%s (%lld%%)", kw_cli_amount_bytes(size, (unsigned long long)used),
-                            used * 100 / limit);
-    else
-        bytes_cell(table, used);
-}
-
 /* Adds a node's row. `shard` is NULL for a node that owns no slots. */
 static void node_row(struct kw_cli_table *table, size_t number, const char *role, const char *address,
                      const redisReply *node, const redisReply *shard) {
+    long long used = kw_redis_map_int(node, "memory", -1), limit = kw_redis_map_int(node, "maxmemory", 0);
+    long long lag = strcmp(role, "primary") == 0 ? -1 : kw_redis_map_int(node, "lag", -1);
+    const char *share = limit > 0 ? KW_CLI_TEXT(" (%lld%%)", used * 100 / limit) : "";
+    const char *memory = used >= 0 ? KW_CLI_TEXT("%s%s", KW_CLI_BYTES(used), share) : NULL;
     struct kw_str ranges = {0};
-    kw_cli_table_format(table, number > 0 ? "%zu" : "-", number);
-    kw_cli_table_text(table, role);
-    kw_cli_table_text(table, address);
-    kw_cli_table_format(table, "%.8s", kw_redis_map_string(node, "id"));
-    kw_cli_table_text(table, node != NULL ? node_state_name(node) : "?");
-    memory_cell(table, node);
-    if (verbose) number_cell(table, kw_redis_map_int(node, "offset", -1));
-    bytes_cell(table, strcmp(role, "primary") == 0 ? -1 : kw_redis_map_int(node, "lag", -1));
-    number_cell(table, shard != NULL ? kw_redis_map_int(shard, "slot_count", 0) : -1);
     ranges_print(kw_redis_map_get(shard, "slots"), &ranges);
-    kw_cli_table_text(table, ranges.len > 0 ? ranges.data : "");
+    KW_CLI_ROW(table, number > 0 ? KW_CLI_NUMBER(number) : NULL, role, address,
+               KW_CLI_TEXT("%.8s", kw_redis_map_string(node, "id")), node_state_name(node), memory,
+               NUMBER_CELL(kw_redis_map_int(node, "offset", -1)), lag >= 0 ? KW_CLI_BYTES(lag) : NULL,
+               NUMBER_CELL(kw_redis_map_int(shard, "slot_count", -1)), ranges.data);
     kw_str_deinit(&ranges);
 }
 
-static void shard_rows(struct kw_cli_table *table, size_t number, const redisReply *shard, const redisReply *nodes) {
-    const char *id = kw_redis_map_string(shard, "primary");
-    node_row(table, number, "primary", kw_redis_map_string(shard, "address"), kw_redis_find_map(nodes, "id", id),
-             shard);
-    const redisReply *replicas = kw_redis_map_get(shard, "replicas");
-    for (size_t i = 0; i < kw_redis_len(replicas); i++) {
-        const char *address = kw_redis_string(kw_redis_at(replicas, i));
-        node_row(table, number, "replica", address, kw_redis_find_map(nodes, "address", address), NULL);
-    }
-}
-
-static void shards_rows(struct kw_cli_table *table, const redisReply *shards, const redisReply *nodes) {
-    for (size_t last = 0, number = SIZE_MAX;; last = number, number = SIZE_MAX) {
-        const redisReply *next = NULL;
-        KW_REDIS_FOREACH (shard, shards) {
-            size_t candidate = kw_cli_shard_number(shard);
-            if (candidate <= last || candidate >= number) continue;
-            number = candidate;
-            next = shard;
+void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, struct kw_str *out) {
+    struct kw_cli_table table = {.titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", verbose ? ">OFFSET" : "",
+                                            ">LAG", ">SLOTS", "RANGES"}};
+    KW_REDIS_FOREACH (shard, shards) {
+        size_t number = kw_cli_shard_number(shard);
+        const redisReply *primary = kw_redis_find_map(nodes, "id", kw_redis_map_string(shard, "primary"));
+        node_row(&table, number, "primary", kw_redis_map_string(shard, "address"), primary, shard);
+        KW_REDIS_FOREACH (replica, kw_redis_map_get(shard, "replicas")) {
+            const char *address = kw_redis_string(replica);
+            node_row(&table, number, "replica", address, kw_redis_find_map(nodes, "address", address), NULL);
         }
-        if (next == NULL) return;
-        shard_rows(table, number, next, nodes);
     }
-}
-
-void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, unsigned width, struct kw_str *out) {
-    struct kw_cli_table table = {
-        .titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", ">LAG", ">SLOTS", "RANGES"}};
-    if (verbose)
-        table = (struct kw_cli_table){
-            .titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", ">OFFSET", ">LAG", ">SLOTS", "RANGES"}};
-    shards_rows(&table, shards, nodes);
     KW_REDIS_FOREACH (node, nodes) {
         bool shown = kw_redis_find_map(shards, "primary", kw_redis_map_string(node, "id")) != NULL ||
                      kw_redis_find_map(shards, "primary", kw_redis_map_string(node, "primary")) != NULL;
@@ -445,99 +392,76 @@ void kw_cli_status_shards_print(const redisReply *shards, const redisReply *node
             node_row(&table, kw_cli_shard_number(node), kw_redis_map_string(node, "role"),
                      kw_redis_map_string(node, "address"), node, NULL);
     }
-    kw_cli_table_print(&table, width, out);
+    kw_cli_table_print(&table, kw_cli_screen_width(), out);
 }
 
-void kw_cli_status_exposure_print(const redisReply *shards, unsigned width, struct kw_str *out) {
+void kw_cli_status_exposure_print(const redisReply *shards, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"#", "IN-SYNC REPLICAS", "IF THE PRIMARY CRASHES"}};
     KW_REDIS_FOREACH (shard, shards) {
         struct kw_str members = {0};
         KW_REDIS_FOREACH (member, kw_redis_map_get(shard, "in_sync"))
             kw_str_printf(&members, "%s%s", members.len > 0 ? " " : "", kw_redis_string(member));
-        kw_cli_table_format(&table, "%zu", kw_cli_shard_number(shard));
-        kw_cli_table_text(&table, members.len > 0 ? members.data : "none");
-        kw_cli_table_text(&table, kw_redis_map_string(shard, "on_crash"));
+        KW_CLI_ROW(&table, KW_CLI_NUMBER(kw_cli_shard_number(shard)), members.len > 0 ? members.data : "none",
+                   kw_redis_map_string(shard, "on_crash"));
         kw_str_deinit(&members);
     }
-    kw_cli_table_print(&table, width, out);
+    kw_cli_table_print(&table, kw_cli_screen_width(), out);
 }
 
-static void members_print(const struct kw_cli_status *status, bool with_raft, unsigned width, struct kw_str *out) {
+void kw_cli_status_members_print(const struct kw_cli_status *status, bool with_raft, struct kw_str *out) {
     const redisReply *members = kw_redis_map_get(status->status, "members");
     struct kw_cli_table table = {
         .titles = {">ID", "ADDRESS", ">RAFT", "ROLE", ">TERM", ">APPLIED", ">MATCH", ">FORMAT", "STATE"}};
-    if (!with_raft) table = (struct kw_cli_table){.titles = {">ID", "ADDRESS", "ROLE", "STATE"}};
+    if (!with_raft) table = (struct kw_cli_table){.titles = {">ID", "ADDRESS", "", "ROLE", "", "", "", "", "STATE"}};
     for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         const redisReply *map = kw_redis_at(members, i);
         const struct kw_cli_meta_view *member = &status->members[i];
         long long match = kw_redis_map_int(map, "match_index", 0), level = kw_redis_map_int(map, "format_level", 0);
-        kw_cli_table_number(&table, kw_redis_map_int(map, "id", 0));
-        kw_cli_table_text(&table, kw_redis_map_string(map, "address"));
-        if (with_raft) kw_cli_table_number(&table, kw_redis_map_int(map, "raft_port", 0));
-        kw_cli_table_text(&table, member->role);
-        if (with_raft) {
-            number_cell(&table, member->reachable ? member->term : -1);
-            number_cell(&table, member->reachable ? member->applied_index : -1);
-            number_cell(&table, match > 0 ? match : -1);
-            number_cell(&table, level > 0 ? level : -1);
-        }
-        kw_cli_table_text(&table, !member->reachable                       ? member->error
-                                  : kw_redis_map_int(map, "voter", 1) == 0 ? "ok, not voting yet"
-                                                                           : "ok");
+        long long term = member->reachable ? member->term : -1;
+        long long applied = member->reachable ? member->applied_index : -1;
+        const char *state = kw_redis_map_int(map, "voter", 1) == 0 ? "ok, not voting yet" : "ok";
+        KW_CLI_ROW(&table, KW_CLI_NUMBER(kw_redis_map_int(map, "id", 0)), kw_redis_map_string(map, "address"),
+                   KW_CLI_NUMBER(kw_redis_map_int(map, "raft_port", 0)), member->role, NUMBER_CELL(term),
+                   NUMBER_CELL(applied), match > 0 ? KW_CLI_NUMBER(match) : NULL,
+                   level > 0 ? KW_CLI_NUMBER(level) : NULL, member->reachable ? state : member->error);
     }
-    kw_cli_table_print(&table, width, out);
+    kw_cli_table_print(&table, kw_cli_screen_width(), out);
 }
 
-void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
-    members_print(status, true, width, out);
-}
-
-void kw_cli_status_proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out) {
+void kw_cli_status_proxies_print(const redisReply *proxies, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"ADDRESS", "STATE", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"}};
     KW_REDIS_FOREACH (proxy, proxies) {
         long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
-        kw_cli_table_text(&table, kw_redis_map_string(proxy, "address"));
-        kw_cli_table_text(&table, kw_redis_map_int(proxy, "draining", 0) ? "draining" : "serving");
-        kw_cli_table_text(&table, kw_redis_map_string(proxy, "version"));
-        kw_cli_table_number(&table, kw_redis_map_int(proxy, "workers", 0));
-        kw_cli_table_number(&table, kw_redis_map_int(proxy, "map_version", 0));
-        if (idle_ms < 0)
-            kw_cli_table_text(&table, "?");
-        else
-            kw_cli_table_format(&table, "%lld.%llds ago", idle_ms / 1000, idle_ms % 1000 / 100);
-        kw_cli_table_text(&table, kw_redis_map_string(proxy, "id"));
+        const char *state = kw_redis_map_int(proxy, "draining", 0) ? "draining" : "serving";
+        const char *seen = idle_ms < 0 ? "?" : KW_CLI_TEXT("%lld.%llds ago", idle_ms / 1000, idle_ms % 1000 / 100);
+        KW_CLI_ROW(&table, kw_redis_map_string(proxy, "address"), state, kw_redis_map_string(proxy, "version"),
+                   KW_CLI_NUMBER(kw_redis_map_int(proxy, "workers", 0)),
+                   KW_CLI_NUMBER(kw_redis_map_int(proxy, "map_version", 0)), seen, kw_redis_map_string(proxy, "id"));
     }
-    kw_cli_table_print(&table, width, out);
+    if (table.cells == 0) kw_str_append_text(out, "No proxies are registered.\n");
+    kw_cli_table_section(&table, "", out);
 }
 
-static void operations_print(const redisReply *operations, unsigned width, struct kw_str *out) {
-    static const char *const names[] = {"id", "kind", "step", "detail"};
+static void operations_print(const redisReply *operations, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"ID", "KIND", "STEP", "DETAIL"}};
-    for (size_t i = 0; i < kw_redis_len(operations); i++) {
-        for (size_t j = 0; j < KW_ARRAY_LEN(names); j++) {
-            const redisReply *value = kw_redis_map_get(kw_redis_at(operations, i), names[j]);
-            if (kw_redis_is(value, REDIS_REPLY_INTEGER))
-                kw_cli_table_number(&table, value->integer);
-            else
-                kw_cli_table_text(&table, kw_redis_string(value));
-        }
-    }
-    kw_cli_table_print(&table, width, out);
+    KW_REDIS_FOREACH (op, operations)
+        KW_CLI_ROW(&table, kw_redis_map_string(op, "id"), kw_redis_map_string(op, "kind"),
+                   kw_redis_map_string(op, "step"), kw_redis_map_string(op, "detail"));
+    if (table.cells == 0) kw_str_append_text(out, "\nNo operations are running.\n");
+    kw_cli_table_section(&table, "\nOPERATIONS\n", out);
 }
 
 /* Prints the state after the caller's "Cluster", and then the problems and warnings. */
-static void verdict_print(const struct kw_cli_status *status, redisReply *const *warnings, size_t count, unsigned width,
-                          struct kw_str *out) {
+static void verdict_print(const struct kw_cli_status *status, struct kw_str *out) {
+    size_t count = json_array_size(status->warnings);
     kw_str_printf(out, ": %s", cluster_state_name(status));
     if (count > 0 && exit_code(status) == KW_EXIT_OK)
         kw_str_printf(out, ", with %zu warning%s", count, KW_CLI_PLURAL(count));
     kw_str_append_text(out, "\n");
-    kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons, width);
+    kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons);
     if (count > 0) kw_str_append_text(out, "\nWARNINGS\n");
-    for (size_t i = 0; warnings != NULL && i < count; i++) {
-        const char *text = kw_redis_string(warnings[i]);
-        kw_cli_paragraph_print(out, REASON_MARK, text, strlen(text), width);
-    }
+    for (size_t i = 0; i < count; i++)
+        kw_cli_paragraph_print(out, REASON_MARK, kw_arg_of(json_string_value(json_array_get(status->warnings, i))));
 }
 
 static void data_print(const redisReply *nodes, struct kw_str *out) {
@@ -558,11 +482,11 @@ static void data_print(const redisReply *nodes, struct kw_str *out) {
                   is_partial ? "reachable " : "");
 }
 
-static void summary_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
-    const redisReply *map = status->status, *warnings = kw_redis_map_get(map, "warnings");
+static void summary_print(const struct kw_cli_status *status, struct kw_str *out) {
+    const redisReply *map = status->status;
     kw_str_printf(out, "Cluster %s", kw_redis_map_string(map, "cluster"));
-    verdict_print(status, warnings != NULL ? warnings->element : NULL, kw_redis_len(warnings), width, out);
-    long long unavailable = kw_cli_status_unavailable_slots(status);
+    verdict_print(status, out);
+    long long unavailable = status->unavailable_slots;
     long long shards = kw_redis_map_int(map, "shards", 0), nodes = kw_redis_map_int(map, "nodes", 0);
     kw_str_printf(out, "\ncluster   %lld shard%s, %lld node%s, %lld of %d slots %s\n", shards, KW_CLI_PLURAL(shards),
                   nodes, KW_CLI_PLURAL(nodes), unavailable > 0 ? unavailable : kw_redis_map_int(map, "slots", 0),
@@ -584,38 +508,29 @@ static void summary_print(const struct kw_cli_status *status, unsigned width, st
 }
 
 /* Formats the status as tables. */
-static void status_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
+static void status_print(const struct kw_cli_status *status, struct kw_str *out) {
     if (!status->reached) {
         kw_str_printf(out, "Cannot get the status from any metadata node. Last error: %s\n", status->error);
         return;
     }
     if (status->proxy_info != NULL) {
         kw_str_append_text(out, "Cluster");
-        verdict_print(status, &status->proxy_warning, kw_redis_string(status->proxy_warning)[0] != '\0', width, out);
-        proxy_view_print(status, width, out);
+        verdict_print(status, out);
+        proxy_view_print(status, out);
         return;
     }
-    summary_print(status, width, out);
+    summary_print(status, out);
     if (kw_redis_len(status->shards) + kw_redis_len(status->nodes) > 0) {
         kw_str_append_text(out, "\nSHARDS\n");
-        kw_cli_status_shards_print(status->shards, status->nodes, width, out);
+        kw_cli_status_shards_print(status->shards, status->nodes, out);
         kw_str_append_text(out, "\nFAILOVER\n");
-        kw_cli_status_exposure_print(status->shards, width, out);
+        kw_cli_status_exposure_print(status->shards, out);
     }
-    if (kw_redis_len(status->proxies) > 0) {
-        kw_str_append_text(out, "\nPROXIES\n");
-        kw_cli_status_proxies_print(status->proxies, width, out);
-    } else {
-        kw_str_append_text(out, "\nNo proxies are registered.\n");
-    }
+    kw_str_append_text(out, kw_redis_len(status->proxies) > 0 ? "\nPROXIES\n" : "\n");
+    kw_cli_status_proxies_print(status->proxies, out);
     kw_str_append_text(out, "\nMETADATA NODES\n");
-    members_print(status, verbose, width, out);
-    if (kw_redis_len(status->operations) > 0) {
-        kw_str_append_text(out, "\nOPERATIONS\n");
-        operations_print(status->operations, width, out);
-    } else {
-        kw_str_append_text(out, "\nNo operations are running.\n");
-    }
+    kw_cli_status_members_print(status, verbose, out);
+    operations_print(status->operations, out);
 }
 
 json_t *kw_cli_status_members_json(const struct kw_cli_status *status) {
@@ -641,13 +556,11 @@ static json_t *status_json(const struct kw_cli_status *status) {
     json_t *object =
         json_pack("{ss so}", "state", cluster_state_name(status), "reasons", kw_cli_json_lines(&status->reasons));
     if (!status->reached) return kw_cli_json_add(object, "{so}", "error", kw_json_text(status->error));
+    kw_cli_json_add(object, "{sI sO}", "unavailable_slots", status->unavailable_slots, "warnings", status->warnings);
     if (status->proxy_info != NULL) return proxy_view_json(status, object);
-    const redisReply *warnings = kw_redis_map_get(status->status, "warnings");
     json_t *metadata = kw_cli_json_map(status->status);
     json_object_del(metadata, "members");
-    kw_cli_json_add(object, "{sI so so so}", "unavailable_slots", kw_cli_status_unavailable_slots(status), "warnings",
-                    warnings != NULL ? kw_cli_json_value(warnings) : json_array(), "metadata", metadata, "members",
-                    kw_cli_status_members_json(status));
+    kw_cli_json_add(object, "{so so}", "metadata", metadata, "members", kw_cli_status_members_json(status));
     return kw_cli_json_add(object, "{so so so so}", "shards", kw_cli_json_maps(status->shards), "nodes",
                            kw_cli_json_maps(status->nodes), "proxies", kw_cli_json_maps(status->proxies), "operations",
                            kw_cli_json_maps(status->operations));
@@ -673,7 +586,7 @@ static int show_status(const struct kw_cli_context *cli) {
     if (cli->json) {
         kw_cli_json_print(status_json(&status));
     } else if (watch || status.reached) {
-        status_print(&status, kw_cli_screen_width(), &out);
+        status_print(&status, &out);
         if (watch)
             kw_cli_screen_draw(out.data);
         else

@@ -11,7 +11,7 @@ enum { KW_CLI_STATUS_MEMBERS_MAX = 16 };
 
 struct kw_cli_status {
     bool reached;
-    char error[512];    /* set if `reached` is false */
+    const char *error;  /* if `reached` is false; valid until the next call on the link */
     redisReply *status; /* owned, like the other replies; NULL if the request failed */
     redisReply *shards;
     redisReply *nodes;
@@ -19,9 +19,9 @@ struct kw_cli_status {
     redisReply *operations;
     struct kw_cli_meta_view members[KW_CLI_STATUS_MEMBERS_MAX]; /* in the order of `members` in status */
     redisReply *proxy_info;                                     /* owned; if set, it replaces all other replies */
-    redisReply *proxy_warning;                                  /* owned; about a slow command */
+    json_t *warnings;                                           /* owned; an array of strings, or NULL */
     char proxy_address[KW_CLI_ADDRESS_SIZE];
-    long long proxy_unavailable_slots;
+    long long unavailable_slots;
     struct kw_str reasons; /* owned; why the cluster is degraded, one per line */
 };
 
@@ -30,13 +30,10 @@ void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta
 void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link);
 void kw_cli_status_deinit(struct kw_cli_status *status);
 
-/* Returns the number of slots that the metadata service considers unavailable. */
-long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status);
-
-/* These format the metadata nodes, the shards or the proxies. A table has at most `width` columns (0 for no limit). */
+/* These format the metadata nodes, the shards or the proxies. */
 json_t *kw_cli_status_members_json(const struct kw_cli_status *status); /* returns a new reference */
-void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out);
-void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, unsigned width, struct kw_str *out);
+void kw_cli_status_members_print(const struct kw_cli_status *status, bool with_raft, struct kw_str *out);
+void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, struct kw_str *out);
 /* Formats each shard's in-sync set, and what a crash of its primary would lose. */
-void kw_cli_status_exposure_print(const redisReply *shards, unsigned width, struct kw_str *out);
-void kw_cli_status_proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out);
+void kw_cli_status_exposure_print(const redisReply *shards, struct kw_str *out);
+void kw_cli_status_proxies_print(const redisReply *proxies, struct kw_str *out);

@@ -229,12 +229,11 @@ static void receive_sample(struct top_source *source) {
         if (source->shard == 0) proxy_histogram_read(source, text);
         statistics_read(source, text, &now);
         histograms_read(source, times, &now);
-        source->delta.rows = kw_calloc(now.count + 1, sizeof(*now.rows));
-        source->delta.count = now.count;
-        if (now.count > 0) memcpy(source->delta.rows, now.rows, now.count * sizeof(*now.rows));
-        for (size_t i = 0; i < now.count; i++)
-            row_subtract(&source->delta.rows[i],
-                         source->seen ? row_of(&source->before, now.rows[i].name) : &now.rows[i]);
+        for (size_t i = 0; i < now.count && source->seen; i++) {
+            struct top_row *row = row_of(&source->delta, now.rows[i].name);
+            *row = now.rows[i];
+            row_subtract(row, row_of(&source->before, row->name));
+        }
         kw_free(source->before.rows);
         source->before = now;
         source->seen = true;
@@ -447,113 +446,88 @@ static struct sums compute_sums(const struct top *top) {
 
 /* ---- Text output */
 
-static void rate_cell(struct kw_cli_table *table, const struct top *top, unsigned long long count) {
-    double rate = top->seconds > 0 ? (double)count / top->seconds : 0;
-    kw_cli_table_format(table, rate > 0 && rate < 10 ? "%.1f" : "%.0f", rate);
+static double per_second(const struct top *top, double amount) {
+    return top->seconds > 0 ? amount / top->seconds : 0;
 }
 
-static void time_cell(struct kw_cli_table *table, double us) {
-    char text[KW_CLI_AMOUNT_SIZE];
-    kw_cli_table_text(table, us > 0 ? kw_cli_amount_time(text, us) : "");
+/* The columns that the tables share. */
+struct cells {
+    char calls[KW_CLI_AMOUNT_SIZE], errors[KW_CLI_AMOUNT_SIZE], p50[KW_CLI_AMOUNT_SIZE], p99[KW_CLI_AMOUNT_SIZE];
+};
+
+static struct cells cells_of(const struct top *top, const struct top_row *row) {
+    struct cells cells;
+    double calls = per_second(top, (double)row->calls), errors = per_second(top, (double)row->errors);
+    (void)snprintf(cells.calls, sizeof(cells.calls), calls > 0 && calls < 10 ? "%.1f" : "%.0f", calls);
+    (void)snprintf(cells.errors, sizeof(cells.errors), errors > 0 && errors < 10 ? "%.1f" : "%.0f", errors);
+    kw_cli_amount_time(cells.p50, (double)row_percentile(row, 50));
+    kw_cli_amount_time(cells.p99, (double)row_percentile(row, 99));
+    return cells;
 }
 
 static double average_us(const struct top_row *row) {
-    return row->calls > row->errors || row->us > 0 ? (double)row->us / (double)(row->calls > 0 ? row->calls : 1) : 0;
+    return (double)row->us / (double)(row->calls > 0 ? row->calls : 1);
 }
 
-static void bytes_cell(struct kw_cli_table *table, long long bytes) {
-    char text[KW_CLI_AMOUNT_SIZE];
-    kw_cli_table_text(table, kw_cli_amount_bytes(text, (unsigned long long)bytes));
-}
-
-static void proxies_print(const struct top *top, unsigned width, struct kw_str *out) {
+static void proxies_print(const struct top *top, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"PROXY", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S", ">CLIENTS",
                                             ">IN FLIGHT", ">WAITING", ">MEMORY"}};
     for (size_t i = 0; i < top->count && top->sources[i].shard == 0; i++) {
         const struct top_source *source = &top->sources[i];
         struct top_row sum = top_source_sum(source);
-        kw_cli_table_text(&table, source->address);
-        if (!source->reachable) {
-            kw_cli_table_text(&table, "unreachable");
-            kw_cli_table_end_row(&table);
-            continue;
-        }
-        rate_cell(&table, top, sum.calls);
-        time_cell(&table, average_us(&sum));
-        time_cell(&table, (double)row_percentile(&sum, 50));
-        time_cell(&table, (double)row_percentile(&sum, 99));
-        rate_cell(&table, top, sum.errors);
-        kw_cli_table_number(&table, source->clients);
-        kw_cli_table_number(&table, source->in_flight);
-        kw_cli_table_number(&table, source->waiting);
-        bytes_cell(&table, source->memory);
+        struct cells cells = cells_of(top, &sum);
+        if (source->reachable)
+            KW_CLI_ROW(&table, source->address, cells.calls, KW_CLI_TIME(average_us(&sum)), cells.p50, cells.p99,
+                       cells.errors, KW_CLI_NUMBER(source->clients), KW_CLI_NUMBER(source->in_flight),
+                       KW_CLI_NUMBER(source->waiting), KW_CLI_BYTES(source->memory));
+        else
+            KW_CLI_ROW(&table, source->address, "unreachable");
     }
-    if (table.cells == 0) return;
-    kw_str_append_text(out, "\n");
-    kw_cli_table_print(&table, width, out);
+    kw_cli_table_section(&table, "\n", out);
 }
 
 /* Lists a replica only while it serves reads. */
-static void nodes_print(const struct top *top, unsigned width, struct kw_str *out) {
+static void nodes_print(const struct top *top, struct kw_str *out) {
     struct kw_cli_table table = {
         .titles = {"SHARD", "NODE", ">OPS/S", ">P50", ">P99", ">CPU", ">CLIENTS", ">KEYS", ">MEMORY"}};
     for (size_t i = 0; i < top->count; i++) {
         const struct top_source *source = &top->sources[i];
         struct top_row sum = top_source_sum(source);
         if (source->shard == 0 || source->at == NULL || (!source->primary && row_percentile(&sum, 100) == 0)) continue;
-        kw_cli_table_number(&table, source->shard);
-        kw_cli_table_text(&table, source->address);
-        if (!source->reachable) {
-            kw_cli_table_text(&table, source->busy ? "busy" : "unreachable");
-            kw_cli_table_end_row(&table);
-            continue;
-        }
-        rate_cell(&table, top, sum.calls);
-        time_cell(&table, (double)row_percentile(&sum, 50));
-        time_cell(&table, (double)row_percentile(&sum, 99));
-        kw_cli_table_format(&table, "%.0f%%", top->seconds > 0 ? 100 * source->cpu_s / top->seconds : 0);
-        kw_cli_table_number(&table, source->clients);
-        kw_cli_table_number(&table, source->keys);
-        bytes_cell(&table, source->memory);
+        struct cells cells = cells_of(top, &sum);
+        if (source->reachable)
+            KW_CLI_ROW(&table, KW_CLI_NUMBER(source->shard), source->address, cells.calls, cells.p50, cells.p99,
+                       KW_CLI_TEXT("%.0f%%", per_second(top, 100 * source->cpu_s)), KW_CLI_NUMBER(source->clients),
+                       KW_CLI_NUMBER(source->keys), KW_CLI_BYTES(source->memory));
+        else
+            KW_CLI_ROW(&table, KW_CLI_NUMBER(source->shard), source->address, source->busy ? "busy" : "unreachable");
     }
-    kw_str_append_text(out, "\n");
-    kw_cli_table_print(&table, width, out);
+    kw_cli_table_section(&table, "\n", out);
 }
 
-static void commands_print(const struct top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
+static void commands_print(const struct top *top, const struct sums *sums, struct kw_str *out) {
     struct kw_cli_table table = {
         .titles = {"COMMAND", ">OPS/S", ">EXECUTION/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S"}};
     for (size_t i = 0; i < sums->commands.count && i < COMMANDS_SHOWN; i++) {
         const struct top_row *row = &sums->commands.rows[i];
-        kw_cli_table_text(&table, row->name);
-        rate_cell(&table, top, row->calls);
-        time_cell(&table, top->seconds > 0 ? (double)row->node_us / top->seconds : 0);
-        time_cell(&table, average_us(row));
-        time_cell(&table, (double)row_percentile(row, 50));
-        time_cell(&table, (double)row_percentile(row, 99));
-        rate_cell(&table, top, row->errors);
+        struct cells cells = cells_of(top, row);
+        KW_CLI_ROW(&table, row->name, cells.calls, KW_CLI_TIME(per_second(top, (double)row->node_us)),
+                   KW_CLI_TIME(average_us(row)), cells.p50, cells.p99, cells.errors);
     }
-    if (table.cells == 0) return;
-    kw_str_append_text(out, "\n");
-    kw_cli_table_print(&table, width, out);
+    kw_cli_table_section(&table, "\n", out);
 }
 
-static void culprits_print(const json_t *culprits, unsigned width, struct kw_str *out) {
+static void culprits_print(const json_t *culprits, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {">TOTAL", ">CALLS", ">LONGEST", "NODE", "USER", "KEYS", "COMMAND"}};
     for (size_t i = 0; i < json_array_size(culprits) && i < CULPRITS_SHOWN; i++) {
         const json_t *row = json_array_get(culprits, i);
         const char *script = text_of(row, "script");
-        time_cell(&table, (double)number_of(row, "execution_us"));
-        kw_cli_table_number(&table, number_of(row, "calls"));
-        time_cell(&table, (double)number_of(row, "max_us"));
-        kw_cli_table_text(&table, text_of(row, "node"));
-        kw_cli_table_text(&table, text_of(row, "user"));
-        kw_cli_table_text(&table, text_of(row, "keys"));
-        kw_cli_table_format(&table, "%s%s%s", text_of(row, "command"), script[0] != '\0' ? " " : "", script);
+        KW_CLI_ROW(&table, KW_CLI_TIME(number_of(row, "execution_us")), KW_CLI_NUMBER(number_of(row, "calls")),
+                   KW_CLI_TIME(number_of(row, "max_us")), text_of(row, "node"), text_of(row, "user"),
+                   text_of(row, "keys"),
+                   KW_CLI_TEXT("%s%s%s", text_of(row, "command"), script[0] != '\0' ? " " : "", script));
     }
-    if (table.cells == 0) return;
-    kw_str_append_text(out, "\nSlow commands of the last minute, by execution time on the node:\n");
-    kw_cli_table_print(&table, width, out);
+    kw_cli_table_section(&table, "\nSlow commands of the last minute, by execution time on the node:\n", out);
 }
 
 static void times_print(const char *where, const struct top_row *row, struct kw_str *out) {
@@ -563,19 +537,19 @@ static void times_print(const char *where, const struct top_row *row, struct kw_
                   kw_cli_amount_time(p99, (double)row_percentile(row, 99)));
 }
 
-static void print(const struct top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
+static void print(const struct top *top, const struct sums *sums, struct kw_str *out) {
     const struct top_row *all = sums->proxy_count > 0 ? &sums->proxies : &sums->nodes;
-    kw_str_printf(out, "%.0f commands per second", top->seconds > 0 ? (double)all->calls / top->seconds : 0);
+    kw_str_printf(out, "%.0f commands per second", per_second(top, (double)all->calls));
     times_print("through the proxies", &sums->proxies, out);
     times_print("on the nodes", &sums->nodes, out);
     kw_str_append_text(out, "\n");
-    proxies_print(top, width, out);
-    nodes_print(top, width, out);
-    culprits_print(sums->culprits, width, out);
-    commands_print(top, sums, width, out);
+    proxies_print(top, out);
+    nodes_print(top, out);
+    culprits_print(sums->culprits, out);
+    commands_print(top, sums, out);
     if (kw_redis_map_int(kw_redis_at(sums->advice, 0), "commands", 0) == 0) return;
     kw_str_append_text(out, "\nCross-slot operations by key prefix:\n");
-    kw_cli_advice_print(sums->advice, PREFIXES_SHOWN, NULL, width, out);
+    kw_cli_advice_print(sums->advice, PREFIXES_SHOWN, NULL, out);
 }
 
 /* ---- JSON output */
@@ -643,7 +617,7 @@ static void report(const struct top *top) {
     if (top->cli->json)
         kw_cli_json_print(to_json(top, &sums));
     else
-        print(top, &sums, kw_cli_screen_width(), &out);
+        print(top, &sums, &out);
     if (once || top->cli->json)
         kw_cli_output(&out);
     else

@@ -24,22 +24,20 @@ static size_t wrap_point(const char *line, size_t len, size_t columns) {
     return end > 0 ? end : len;
 }
 
-void kw_cli_paragraph_print(struct kw_str *out, const char *mark, const char *text, size_t len, unsigned width) {
-    size_t indent = strlen(mark);
+void kw_cli_paragraph_print(struct kw_str *out, const char *mark, struct kw_arg text) {
+    size_t indent = strlen(mark), width = kw_cli_screen_width();
     size_t columns = width > indent ? width - indent : SIZE_MAX;
-    if (len > 0) kw_str_append_text(out, mark);
-    for (size_t part; len > 0; text += part, len -= part) {
-        while (*text == ' ' && len > 1) text++, len--;
-        part = wrap_point(text, len, columns);
-        kw_str_printf(out, "%.*s\n%*s", (int)part, text, part < len ? (int)indent : 0, "");
+    if (text.len > 0) kw_str_append_text(out, mark);
+    for (size_t part; text.len > 0; text.data += part, text.len -= part) {
+        while (*text.data == ' ' && text.len > 1) text.data++, text.len--;
+        part = wrap_point(text.data, text.len, columns);
+        kw_str_printf(out, "%.*s\n%*s", (int)part, text.data, part < text.len ? (int)indent : 0, "");
     }
 }
 
-void kw_cli_paragraphs_print(struct kw_str *out, const char *mark, const struct kw_str *text, unsigned width) {
-    for (size_t at = 0, len; at < text->len; at += len + 1) {
-        len = strcspn(text->data + at, "\n");
-        kw_cli_paragraph_print(out, mark, text->data + at, len, width);
-    }
+void kw_cli_paragraphs_print(struct kw_str *out, const char *mark, const struct kw_str *text) {
+    for (struct kw_arg rest = {text->data, text->len}; rest.len > 0;)
+        kw_cli_paragraph_print(out, mark, kw_arg_cut(&rest, '\n'));
 }
 
 void kw_cli_line_add(struct kw_str *text, const char *fmt, ...) {
@@ -137,21 +135,12 @@ static void cell_print(const struct kw_cli_table *table, unsigned column, const 
     if (last) kw_str_append_text(out, "\n");
 }
 
-static unsigned count_columns(const struct kw_cli_table *table) {
-    unsigned count = 1;
-    while (table->titles[count] != NULL) count++;
-    return count;
-}
-
-void kw_cli_table_end_row(struct kw_cli_table *table) {
-    while (table->cells % count_columns(table) != 0) kw_cli_table_text(table, "");
-}
-
 void kw_cli_table_print(struct kw_cli_table *table, unsigned width, struct kw_str *out) {
-    KW_ASSERT(table->cells % count_columns(table) == 0); /* every row is complete */
     size_t widths[KW_CLI_TABLE_COLUMNS_MAX] = {0}, before_last = 0, last_max = SIZE_MAX;
-    unsigned columns = count_columns(table);
+    unsigned columns = 0;
+    while (table->titles[columns] != NULL) columns++;
     KW_ASSERT(columns > 0 && columns <= KW_CLI_TABLE_COLUMNS_MAX);
+    KW_ASSERT(table->cells % columns == 0); /* every row is complete */
     for (unsigned i = 0; i < columns; i++) widths[i] = strlen(title_text(table->titles[i]));
     const char *cell = table->all.data;
     for (unsigned i = 0; i < table->cells; i++, cell += strlen(cell) + 1) {

@@ -3,16 +3,17 @@
 
 #include <hiredis/hiredis.h>
 
+#include "base/arg.h"
 #include "base/json.h"
 #include "base/str.h"
 
 /* ---- Paragraphs and amounts */
 
-/* Appends `mark`, such as "  ! ", and `text` with a hanging indent, wrapped to `width` columns (0 for no limit). */
-void kw_cli_paragraph_print(struct kw_str *out, const char *mark, const char *text, size_t len, unsigned width);
+/* Appends `mark`, such as "  ! ", and `text` with a hanging indent, wrapped to the width of the terminal. */
+void kw_cli_paragraph_print(struct kw_str *out, const char *mark, struct kw_arg text);
 
 /* Appends each line of `text` as such a paragraph. */
-void kw_cli_paragraphs_print(struct kw_str *out, const char *mark, const struct kw_str *text, unsigned width);
+void kw_cli_paragraphs_print(struct kw_str *out, const char *mark, const struct kw_str *text);
 
 /* Appends a line and its newline to `text`. */
 void kw_cli_line_add(struct kw_str *text, const char *fmt, ...) KW_PRINTF(2, 3);
@@ -70,9 +71,6 @@ void kw_cli_table_print(struct kw_cli_table *table, unsigned width, struct kw_st
 void kw_cli_table_output(struct kw_cli_table *table, unsigned width);
 /* Appends `heading` and the table, fitted to the terminal, unless the table has no rows. Frees its cells. */
 void kw_cli_table_section(struct kw_cli_table *table, const char *heading, struct kw_str *out);
-
-/* Fills the rest of the current row with empty cells. */
-void kw_cli_table_end_row(struct kw_cli_table *table);
 
 /* ---- JSON */
 

@@ -125,8 +125,7 @@ static void shards_show(struct kw_cli_meta_link *link, long long version) {
     const redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
     (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n", kw_redis_len(shards),
                  KW_CLI_PLURAL(kw_redis_len(shards)), kw_redis_len(nodes), KW_CLI_PLURAL(kw_redis_len(nodes)), version);
-    unsigned columns = kw_cli_screen_width();
-    kw_cli_status_shards_print(shards, nodes, columns, &out);
+    kw_cli_status_shards_print(shards, nodes, &out);
     kw_cli_output(&out);
     freeReplyObject(shards);
 }

@@ -149,18 +149,15 @@ static void report_family(const struct check *check, size_t family, struct kw_st
 static int print_check(const struct check *check) {
     struct kw_cli_table table = {.titles = {"FAMILY", ">KEYS", ">WITHOUT TAG", ">INACCESSIBLE"}};
     struct kw_str faults = {0}, out = {0};
-    unsigned columns = kw_cli_screen_width();
     for (size_t i = 0; i < kw_families_count(check->families); i++) {
         const struct family_stats *stats = &check->stats[i];
-        kw_cli_table_text(&table, kw_families_name(check->families, i));
-        kw_cli_table_format(&table, "%llu", stats->keys);
-        kw_cli_table_format(&table, "%llu", stats->untagged.count);
-        kw_cli_table_format(&table, "%llu", stats->inaccessible.count);
+        KW_CLI_ROW(&table, kw_families_name(check->families, i), KW_CLI_NUMBER(stats->keys),
+                   KW_CLI_NUMBER(stats->untagged.count), KW_CLI_NUMBER(stats->inaccessible.count));
         report_family(check, i, &faults);
     }
     int code = faults.len > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
-    kw_cli_table_print(&table, columns, &out);
-    kw_cli_paragraphs_print(&out, "  ! ", &faults, columns);
+    kw_cli_table_print(&table, kw_cli_screen_width(), &out);
+    kw_cli_paragraphs_print(&out, "  ! ", &faults);
     kw_cli_output(&out);
     kw_str_deinit(&faults);
     return code;
@@ -286,10 +283,8 @@ static void print(const redisReply *families, const redisReply *stats) {
     struct kw_str out = {0};
     for (size_t i = 0; i < kw_redis_len(families); i++) {
         const redisReply *family = kw_redis_at(families, i);
-        kw_cli_table_text(&table, kw_redis_map_string(family, "name"));
-        kw_cli_table_text(&table, kw_redis_map_string(family, "pattern"));
-        kw_cli_table_number(&table, kw_redis_map_int(kw_redis_at(stats, i), "calls", 0));
-        kw_cli_table_text(&table, rules_of(family));
+        KW_CLI_ROW(&table, kw_redis_map_string(family, "name"), kw_redis_map_string(family, "pattern"),
+                   KW_CLI_NUMBER(kw_redis_map_int(kw_redis_at(stats, i), "calls", 0)), rules_of(family));
     }
     if (table.cells > 0)
         kw_cli_table_print(&table, 0, &out);

@@ -191,7 +191,7 @@ static int list(struct kw_cli_context *cli) {
     if (cli->json) {
         kw_cli_json_print(kw_cli_status_members_json(&status));
     } else {
-        kw_cli_status_members_print(&status, kw_cli_screen_width(), &out);
+        kw_cli_status_members_print(&status, true, &out);
         if (kw_redis_map_int(status.status, "leader", 0) == 0)
             kw_str_append_text(&out, "\nThe metadata service has no leader.\n");
     }

@@ -67,12 +67,9 @@ static const redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
 
 static void plan_print(const redisReply *plan) {
     struct kw_cli_table table = {.titles = {"FROM", "TO", ">SLOTS", "WHICH"}};
-    KW_REDIS_FOREACH (leg, plan) {
-        kw_cli_table_text(&table, kw_redis_map_string(leg, "from"));
-        kw_cli_table_text(&table, kw_redis_map_string(leg, "to"));
-        kw_cli_table_number(&table, kw_redis_map_int(leg, "slot_count", 0));
-        kw_cli_table_text(&table, kw_redis_map_string(leg, "slots"));
-    }
+    KW_REDIS_FOREACH (leg, plan)
+        KW_CLI_ROW(&table, kw_redis_map_string(leg, "from"), kw_redis_map_string(leg, "to"),
+                   KW_CLI_NUMBER(kw_redis_map_int(leg, "slot_count", 0)), kw_redis_map_string(leg, "slots"));
     kw_cli_table_output(&table, 0);
 }
 

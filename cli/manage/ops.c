@@ -23,9 +23,7 @@ static void print_operations(const redisReply *ops) {
             kw_cli_migration_describe(&detail, kw_redis_map_string(op, "detail"));
         else
             kw_str_append_text(&detail, kw_redis_map_string(op, "detail"));
-        kw_cli_table_text(&table, kw_redis_map_string(op, "kind"));
-        kw_cli_table_text(&table, kw_redis_map_string(op, "step"));
-        kw_cli_table_text(&table, detail.data);
+        KW_CLI_ROW(&table, kw_redis_map_string(op, "kind"), kw_redis_map_string(op, "step"), detail.data);
         kw_str_deinit(&detail);
     }
     if (table.cells > 0)

@@ -23,10 +23,8 @@ static int list(struct kw_cli_context *cli) {
     if (proxies == NULL) return KW_EXIT_FAILED;
     if (cli->json)
         kw_cli_json_print(kw_cli_json_maps(proxies));
-    else if (kw_redis_len(proxies) == 0)
-        kw_str_append_text(&out, "No proxies are registered.\n");
     else
-        kw_cli_status_proxies_print(proxies, kw_cli_screen_width(), &out);
+        kw_cli_status_proxies_print(proxies, &out);
     kw_cli_output(&out);
     return KW_EXIT_OK;
 }

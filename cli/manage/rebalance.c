@@ -292,10 +292,8 @@ static void shares_print(const struct plan *plan, const struct kw_cli_cluster *c
         }
         const redisReply *primary = kw_cli_cluster_by_id(cluster, plan->shards[i].id);
         size_t number = kw_cli_shard_number(primary);
-        kw_cli_table_format(&table, number > 0 ? "%zu" : "new", number);
-        kw_cli_table_text(&table, kw_redis_map_string(primary, "address"));
-        kw_cli_table_format(&table, "%.1f%%", kw_cli_amount_percent(now, all));
-        kw_cli_table_format(&table, "%.1f%%", kw_cli_amount_percent(after, all));
+        KW_CLI_ROW(&table, number > 0 ? KW_CLI_NUMBER(number) : "new", kw_redis_map_string(primary, "address"),
+                   KW_CLI_PERCENT(now, all), KW_CLI_PERCENT(after, all));
     }
     kw_cli_table_output(&table, 0);
     (void)puts("");

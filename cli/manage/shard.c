@@ -158,7 +158,7 @@ static int list(struct kw_cli_context *cli) {
     if (cli->json)
         kw_cli_json_print(kw_cli_json_maps(cli->cluster.shards));
     else
-        kw_cli_status_shards_print(cli->cluster.shards, cli->cluster.nodes, kw_cli_screen_width(), &out);
+        kw_cli_status_shards_print(cli->cluster.shards, cli->cluster.nodes, &out);
     kw_cli_output(&out);
     return KW_EXIT_OK;
 }

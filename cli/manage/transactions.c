@@ -194,15 +194,10 @@ static void add_row(struct kw_cli_table *table, struct kw_cli_node_pool *pool, c
             kw_str_printf(&shards, "%s%u", shards.len > 0 ? "," : "", primary_of(pool, i)->shard);
         append_keys(&keys, &txn->parts[i]);
     }
-    kw_cli_table_text(table, txn->id);
-    if (seconds < 7200)
-        kw_cli_table_format(table, seconds < 120 ? "%llds" : "%lldm", seconds < 120 ? seconds : seconds / 60);
-    else
-        kw_cli_table_format(table, "%lldh", seconds / 3600);
-    kw_cli_table_text(table, state_of(txn));
-    kw_cli_table_number(table, txn->failures);
-    kw_cli_table_text(table, shards.data);
-    kw_cli_table_text(table, keys.len > 0 ? keys.data : "");
+    const char *age = seconds < 120    ? KW_CLI_TEXT("%llds", seconds)
+                      : seconds < 7200 ? KW_CLI_TEXT("%lldm", seconds / 60)
+                                       : KW_CLI_TEXT("%lldh", seconds / 3600);
+    KW_CLI_ROW(table, txn->id, age, state_of(txn), KW_CLI_NUMBER(txn->failures), shards.data, keys.data);
     kw_str_deinit(&shards);
     kw_str_deinit(&keys);
 }
