@@ -32,16 +32,14 @@ static void check_proxies(struct kw_cli_doctor *doctor, const redisReply *proxie
         const char *version = kw_redis_map_string(proxy, "version"), *user = kw_redis_map_string(proxy, "user");
         kw_str_append(&doctor->users, user, strlen(user) + 1);
         if (strcmp(version, kw_version) == 0) continue;
-        char detail[160];
-        (void)snprintf(detail, sizeof(detail), "%s instead of %s", version, kw_version);
+        const char *detail = KW_CLI_TEXT("%s instead of %s", version, kw_version);
         kw_cli_doctor_add(doctor, KW_FAULT_PROXY_VERSION, kw_redis_map_string(proxy, "address"), detail, NULL);
     }
 }
 
 static void check_failover_pause(struct kw_cli_doctor *doctor, long long left_ms) {
-    char detail[48] = "indefinitely";
     if (left_ms == 0) return;
-    if (left_ms > 0) (void)snprintf(detail, sizeof(detail), "for another %lld min", (left_ms + 59999) / 60000);
+    const char *detail = left_ms > 0 ? KW_CLI_TEXT("for another %lld min", (left_ms + 59999) / 60000) : "indefinitely";
     kw_cli_doctor_add(doctor, KW_FAULT_FAILOVER_PAUSED, "Automatic failover", detail, "keyway-cli failover resume");
 }
 
@@ -63,7 +61,8 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
     KW_REDIS_FOREACH (node, nodes) {
         const char *address = kw_redis_map_string(node, "address");
         if (kw_redis_map_int(node, "stuck", 0))
-            kw_cli_doctor_add(doctor, KW_FAULT_STUCK, address, NULL, "keyway-cli node rebuild %s", address);
+            kw_cli_doctor_add(doctor, KW_FAULT_STUCK, address, NULL,
+                              KW_CLI_TEXT("keyway-cli node rebuild %s", address));
     }
 }
 
@@ -92,7 +91,6 @@ static void check_proxy_culprit(struct kw_cli_doctor *doctor) {
 /* Checks the metadata nodes and the proxies. */
 static void check_meta_service(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
-    struct kw_str line = {0};
     if (doctor->pool->meta_unreachable) {
         kw_cli_doctor_add(doctor, KW_FAULT_METADATA, "The metadata service is unreachable.", NULL, "keyway-cli status");
         return;
@@ -104,12 +102,8 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
         return;
     }
     kw_cli_status_read_service(&status, doctor->pool->meta);
-    for (const char *at = status.reasons.len > 0 ? status.reasons.data : ""; *at != '\0'; at += *at == '\n') {
-        kw_str_clear(&line);
-        kw_str_append(&line, at, strcspn(at, "\n"));
-        kw_cli_doctor_add(doctor, KW_FAULT_METADATA, line.data, NULL, "keyway-cli status");
-        at += line.len;
-    }
+    for (char *rest = status.reasons.data; rest != NULL && *rest != '\0';)
+        kw_cli_doctor_add(doctor, KW_FAULT_METADATA, strsep(&rest, "\n"), NULL, "keyway-cli status");
     doctor->unavailable_slots = (unsigned)status.unavailable_slots;
     doctor->is_attached = kw_redis_map_int(status.status, "attached", 0) != 0;
     check_failover_pause(doctor, kw_redis_map_int(status.status, "failover_pause_ms", 0));
@@ -117,7 +111,6 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     check_proxies(doctor, status.proxies);
     check_in_sync_sets(doctor);
     check_restore(doctor);
-    kw_str_deinit(&line);
     kw_cli_status_deinit(&status);
 }
 
@@ -157,11 +150,10 @@ static unsigned count_unavailable_slots(struct kw_cli_doctor *doctor) {
 
 /* The metadata service's count is preferred, because this host may be the one that cannot reach a node. */
 static void check_availability(struct kw_cli_doctor *doctor) {
-    char text[96];
     if (doctor->pool->meta == NULL) doctor->unavailable_slots = count_unavailable_slots(doctor);
     if (doctor->unavailable_slots == 0) return;
-    (void)snprintf(text, sizeof(text), "The cluster is DOWN: %u of %d slots are unavailable.",
-                   doctor->unavailable_slots, KW_SLOT_COUNT);
+    const char *text =
+        KW_CLI_TEXT("The cluster is DOWN: %u of %d slots are unavailable.", doctor->unavailable_slots, KW_SLOT_COUNT);
     kw_cli_doctor_add(doctor, KW_FAULT_DOWN, text, NULL, NULL);
 }
 
@@ -194,7 +186,7 @@ static void check_cross_slot(struct kw_cli_doctor *doctor) {
         if (strcmp(state, "advised") != 0 && (!is_frequent || strcmp(state, "colocated") == 0)) continue;
         struct kw_str text = {0};
         kw_cli_advice_summarize(row, &text);
-        kw_cli_doctor_add(doctor, KW_FAULT_CROSS_SLOT, text.data, NULL, "%s", kw_redis_map_string(row, "fix"));
+        kw_cli_doctor_add(doctor, KW_FAULT_CROSS_SLOT, text.data, NULL, kw_redis_map_string(row, "fix"));
         kw_str_deinit(&text);
     }
     freeReplyObject(rows);
@@ -214,34 +206,22 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     check_parked(doctor);
     check_cross_slot(doctor);
     kw_cli_doctor_check_large_keys(doctor);
-    kw_cli_doctor_sort(doctor);
 }
 
 static void doctor_deinit(struct kw_cli_doctor *doctor) {
     kw_cli_node_pool_free_replies(doctor->pool, doctor->infos);
-    for (size_t i = 0; i < doctor->count; i++) {
-        kw_free(doctor->findings[i].subject);
-        kw_free(doctor->findings[i].detail);
-        kw_free(doctor->findings[i].command);
-    }
+    for (size_t i = 0; i < KW_FAULTS; i++) json_decref(doctor->findings[i]);
     freeReplyObject(doctor->shards);
     freeReplyObject(doctor->nodes);
     kw_free(doctor->samples);
-    kw_free(doctor->findings);
     kw_str_deinit(&doctor->users);
     kw_str_deinit(&doctor->skipped);
 }
 
 static int run(struct kw_cli_context *cli) {
     struct kw_cli_doctor doctor = {.pool = &cli->pool};
-    struct kw_str out = {0};
     run_checks(&doctor);
-    if (cli->json)
-        kw_cli_json_print(kw_cli_doctor_json(&doctor));
-    else
-        kw_cli_doctor_print(&doctor, &out);
-    kw_cli_output(&out);
-    int code = kw_cli_doctor_count_problems(&doctor) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+    int code = kw_cli_doctor_report(&doctor, cli->json) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
     doctor_deinit(&doctor);
     return doctor.unavailable_slots > 0 ? KW_EXIT_DOWN : code;
 }

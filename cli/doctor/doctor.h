@@ -62,13 +62,6 @@ enum kw_cli_fault {
     KW_FAULTS
 };
 
-struct kw_cli_finding {
-    enum kw_cli_fault fault;
-    char *subject; /* owned; usually an address */
-    char *detail;  /* owned; may be empty */
-    char *command; /* owned; the suggested fix, or "" */
-};
-
 /* Counts from a sample of one node's keys. */
 struct kw_cli_doctor_sample {
     unsigned queues;   /* lists and streams */
@@ -79,9 +72,8 @@ struct kw_cli_doctor {
     struct kw_cli_node_pool *pool;        /* borrowed */
     redisReply **infos;                   /* owned; INFO of each node, or NULL if it is unreachable */
     struct kw_cli_doctor_sample *samples; /* owned; one per node */
-    struct kw_cli_finding *findings;      /* owned */
-    size_t count;
-    struct kw_str skipped; /* checks that could not run, one per line */
+    json_t *findings[KW_FAULTS];          /* owned; arrays that are sorted by subject, or NULL */
+    struct kw_str skipped;                /* checks that could not run, one per line */
     unsigned long long keys, sampled;
     redisReply *shards, *nodes; /* owned; the replies to KEYWAY SHARDS and KEYWAY NODES, or NULL */
     unsigned proxies;
@@ -93,12 +85,12 @@ struct kw_cli_doctor {
 /* Returns a node's INFO text, which is borrowed, or "" if the node did not respond. */
 const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node);
 
-/* Adds a finding. `command` is a printf format. It and `detail` may be NULL. */
+/* Adds a finding. `subject` is usually an address. `detail` and `command`, the suggested fix, may be NULL. */
 void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
-                       const char *command, ...) KW_PRINTF(5, 6);
+                       const char *command);
 /* Adds a finding for a Redis node. `command` is a Redis command to run on that node. */
 void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
-                            const char *command, ...) KW_PRINTF(5, 6);
+                            const char *command);
 
 /* The first fills in `samples`, which the second uses. */
 void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor);
@@ -106,10 +98,5 @@ void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor);
 /* Call it last, because it takes long enough for `infos` to become stale. */
 void kw_cli_doctor_check_large_keys(struct kw_cli_doctor *doctor);
 
-/* Sorts the findings by subject, so that the output is stable. */
-void kw_cli_doctor_sort(struct kw_cli_doctor *doctor);
-
-/* Returns the number of faults, excluding recommendations. */
-unsigned kw_cli_doctor_count_problems(const struct kw_cli_doctor *doctor);
-void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, struct kw_str *out);
-json_t *kw_cli_doctor_json(const struct kw_cli_doctor *doctor); /* returns a new reference */
+/* Prints the findings. Returns the number of problems, which excludes recommendations. */
+unsigned kw_cli_doctor_report(const struct kw_cli_doctor *doctor, bool json);

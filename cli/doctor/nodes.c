@@ -23,7 +23,6 @@ enum {
     LIMIT_PERCENT = 70, /* of a host's memory; forks and buffers need the rest */
     FORK_US = 200 * 1000,
     CLOCK_US = 500 * 1000,
-    TEXT_SIZE = 96,
     MEGABYTE = 1024 * 1024,
 };
 
@@ -56,54 +55,47 @@ static void check_persistence(struct kw_cli_doctor *doctor, unsigned node, const
 static void check_restart(struct kw_cli_doctor *doctor, unsigned node, const redisReply *default_user) {
     const char *address = doctor->pool->nodes[node].topo->addr;
     const char *risk = kw_restart_risk(kw_cli_doctor_info(doctor, node), default_user);
-    struct kw_str text = {0};
     if (kw_redis_len(default_user) == 0 && info_is(doctor, node, "aof_enabled", "1"))
         kw_cli_line_add(&doctor->skipped, "The default user on %s, because ACL GETUSER failed on that node.", address);
     if (risk == NULL) return;
-    kw_str_printf(&text, "%s would lose data at its next start. %s", address, risk);
-    kw_cli_doctor_add(doctor, KW_FAULT_RESTART, text.data, NULL, NULL);
-    kw_str_deinit(&text);
+    const char *text = KW_CLI_TEXT("%s would lose data at its next start. %s", address, risk);
+    kw_cli_doctor_add(doctor, KW_FAULT_RESTART, text, NULL, NULL);
 }
 
 /* ---- Memory */
 
-/* Returns the total RSS of the Redis nodes on the host of `node`. Sets `others` to the number of other nodes there. */
-static unsigned long long host_memory_used(const struct kw_cli_doctor *doctor, unsigned node, unsigned *others) {
-    unsigned long long used = 0;
-    *others = 0;
+/* The Redis nodes on one host. */
+struct host {
+    unsigned first, count;
+    unsigned long long resident_bytes;
+};
+
+static struct host host_of(const struct kw_cli_doctor *doctor, unsigned node) {
+    struct host host = {0};
     for (unsigned i = 0; i < doctor->pool->count; i++) {
         if (strcmp(doctor->pool->nodes[i].topo->host, doctor->pool->nodes[node].topo->host) != 0) continue;
-        used += (unsigned long long)info_number(doctor, i, "used_memory_rss");
-        *others += i != node;
+        if (host.count++ == 0) host.first = i;
+        host.resident_bytes += (unsigned long long)info_number(doctor, i, "used_memory_rss");
     }
-    return used;
-}
-
-static bool is_first_on_host(const struct kw_cli_doctor *doctor, unsigned node) {
-    for (unsigned i = 0; i < node; i++) {
-        if (strcmp(doctor->pool->nodes[i].topo->host, doctor->pool->nodes[node].topo->host) == 0) return false;
-    }
-    return true;
+    KW_ASSERT(host.count > 0);
+    return host;
 }
 
 static void check_host_memory(struct kw_cli_doctor *doctor, unsigned node) {
-    unsigned others;
-    char detail[TEXT_SIZE], size[KW_CLI_AMOUNT_SIZE];
-    unsigned long long used = host_memory_used(doctor, node, &others);
+    struct host host = host_of(doctor, node);
     unsigned long long total = (unsigned long long)info_number(doctor, node, "total_system_memory");
-    double percent = kw_cli_amount_percent(used, total);
-    if (!is_first_on_host(doctor, node) || percent < HOST_FULL_PERCENT) return;
-    (void)snprintf(detail, sizeof(detail), "Redis uses %.0f%% of %s", percent, kw_cli_amount_bytes(size, total));
+    double percent = kw_cli_amount_percent(host.resident_bytes, total);
+    if (host.first != node || percent < HOST_FULL_PERCENT) return;
+    const char *detail = KW_CLI_TEXT("Redis uses %.0f%% of %s", percent, KW_CLI_BYTES(total));
     kw_cli_doctor_add(doctor, KW_FAULT_HOST_FULL, doctor->pool->nodes[node].topo->host, detail, NULL);
 }
 
 static void check_eviction(struct kw_cli_doctor *doctor, unsigned node) {
-    char detail[TEXT_SIZE], policy[32];
+    char policy[32];
     const struct kw_cli_doctor_sample *sample = &doctor->samples[node];
     kw_redis_info_text(kw_cli_doctor_info(doctor, node), "maxmemory_policy", policy, sizeof(policy));
     if (policy[0] == '\0' || strcmp(policy, "noeviction") == 0) return;
-    (void)snprintf(detail, sizeof(detail), "%s, %lld evicted so far", policy,
-                   info_number(doctor, node, "evicted_keys"));
+    const char *detail = KW_CLI_TEXT("%s, %lld evicted so far", policy, info_number(doctor, node, "evicted_keys"));
     bool evicts_any_key = strncmp(policy, "allkeys", 7) == 0;
     bool work = sample->expiring > 0 || (evicts_any_key && sample->queues > 0);
     kw_cli_doctor_add_node(doctor, work ? KW_FAULT_EVICTS_WORK : KW_FAULT_EVICTS, node, detail,
@@ -111,42 +103,38 @@ static void check_eviction(struct kw_cli_doctor *doctor, unsigned node) {
 }
 
 static void check_memory(struct kw_cli_doctor *doctor, unsigned node) {
-    unsigned others;
-    char detail[TEXT_SIZE], size[KW_CLI_AMOUNT_SIZE];
+    char size[KW_CLI_AMOUNT_SIZE];
     unsigned long long limit = (unsigned long long)info_number(doctor, node, "maxmemory");
     unsigned long long total = (unsigned long long)info_number(doctor, node, "total_system_memory");
     unsigned long long used = (unsigned long long)info_number(doctor, node, "used_memory");
     unsigned long long needed_mb = (used > limit ? used : limit) * 3 / 2 / MEGABYTE + 1;
     double percent = kw_cli_amount_percent(used, limit);
     if (limit == 0) {
-        (void)host_memory_used(doctor, node, &others);
-        unsigned long long share_mb = total / 100 * LIMIT_PERCENT / (others + 1) / MEGABYTE;
+        unsigned long long share_mb = total / 100 * LIMIT_PERCENT / host_of(doctor, node).count / MEGABYTE;
         bool fits = kw_cli_amount_percent(used, share_mb * MEGABYTE) < FULL_PERCENT && share_mb > 0;
         kw_cli_doctor_add_node(doctor, KW_FAULT_NO_LIMIT, node,
                                fits ? NULL : "it has outgrown its share of the host, so add memory or shards",
-                               "CONFIG SET maxmemory %llumb", fits ? share_mb : needed_mb);
+                               KW_CLI_TEXT("CONFIG SET maxmemory %llumb", fits ? share_mb : needed_mb));
         return;
     }
     check_eviction(doctor, node);
     if (percent < FULL_PERCENT) return;
-    (void)snprintf(detail, sizeof(detail), "%.0f%% of %s", percent, kw_cli_amount_bytes(size, limit));
-    kw_cli_doctor_add_node(doctor, KW_FAULT_FULL, node, detail, "CONFIG SET maxmemory %llumb", needed_mb);
+    const char *detail = KW_CLI_TEXT("%.0f%% of %s", percent, kw_cli_amount_bytes(size, limit));
+    kw_cli_doctor_add_node(doctor, KW_FAULT_FULL, node, detail, KW_CLI_TEXT("CONFIG SET maxmemory %llumb", needed_mb));
 }
 
 /* ---- Process */
 
 static void check_process(struct kw_cli_doctor *doctor, unsigned node, const redisReply *huge_pages) {
-    char detail[TEXT_SIZE];
     long long clients = info_number(doctor, node, "connected_clients"), limit = info_number(doctor, node, "maxclients");
     long long fork_us = info_number(doctor, node, "latest_fork_usec");
     if (limit > 0 && clients * 100 >= limit * CLIENTS_PERCENT) {
-        (void)snprintf(detail, sizeof(detail), "%lld of %lld", clients, limit);
-        kw_cli_doctor_add_node(doctor, KW_FAULT_CLIENTS, node, detail, "CONFIG SET maxclients %lld", limit * 2);
+        const char *detail = KW_CLI_TEXT("%lld of %lld", clients, limit);
+        kw_cli_doctor_add_node(doctor, KW_FAULT_CLIENTS, node, detail,
+                               KW_CLI_TEXT("CONFIG SET maxclients %lld", limit * 2));
     }
-    if (fork_us >= FORK_US) {
-        (void)snprintf(detail, sizeof(detail), "%lldms", fork_us / 1000);
-        kw_cli_doctor_add_node(doctor, KW_FAULT_FORK, node, detail, NULL);
-    }
+    if (fork_us >= FORK_US)
+        kw_cli_doctor_add_node(doctor, KW_FAULT_FORK, node, KW_CLI_TEXT("%lldms", fork_us / 1000), NULL);
     /* With 'disable-thp yes', Redis disables huge pages itself. */
     if (strcmp(kw_redis_string(kw_redis_at(huge_pages, 1)), "no") == 0)
         kw_cli_doctor_add(
@@ -191,11 +179,9 @@ static void check_clocks(struct kw_cli_doctor *doctor) {
     }
     qsort(clocks, count, sizeof(*clocks), compare_offsets);
     for (size_t i = 0; i < count; i++) {
-        char detail[TEXT_SIZE];
         long long skew_us = clocks[i].offset_us - clocks[count / 2].offset_us;
         if (llabs(skew_us) < CLOCK_US + clocks[i].uncertainty_us + clocks[count / 2].uncertainty_us) continue;
-        (void)snprintf(detail, sizeof(detail), "%.1fs %s", (double)llabs(skew_us) / 1e6,
-                       skew_us > 0 ? "ahead" : "behind");
+        const char *detail = KW_CLI_TEXT("%.1fs %s", (double)llabs(skew_us) / 1e6, skew_us > 0 ? "ahead" : "behind");
         kw_cli_doctor_add(doctor, KW_FAULT_CLOCK, doctor->pool->nodes[clocks[i].node].topo->addr, detail, NULL);
     }
     kw_free(clocks);
@@ -203,37 +189,35 @@ static void check_clocks(struct kw_cli_doctor *doctor) {
 
 /* ---- Versions */
 
-/* Formats the version as "redis 7.0.15" or "valkey 8.0.1", for comparison with strverscmp. */
-static void version_read(const char *info, char out[TEXT_SIZE]) {
-    char version[TEXT_SIZE - sizeof("valkey")];
-    bool valkey = kw_redis_info_text(info, "valkey_version", version, sizeof(version))[0] != '\0';
-    out[0] = '\0';
-    if (valkey || kw_redis_info_text(info, "redis_version", version, sizeof(version))[0] != '\0')
-        (void)snprintf(out, TEXT_SIZE, "%s %s", valkey ? "valkey" : "redis", version);
+/* Returns the version, such as "7.0.15", or "" if it is unknown. */
+static const char *version_of(const struct kw_node_info *server) {
+    return server->valkey[0] != '\0' ? server->valkey : server->redis;
+}
+
+static const char *product_of(const struct kw_node_info *server) {
+    return server->valkey[0] != '\0' ? "valkey" : "redis";
 }
 
 /* Compares the server of one node with those of all others. `servers` has the parsed INFO of each node. */
 static void check_version(struct kw_cli_doctor *doctor, unsigned node, const struct kw_node_info *servers) {
-    char version[TEXT_SIZE], other[TEXT_SIZE], unreadable[TEXT_SIZE] = "", detail[3 * TEXT_SIZE];
-    const char *address = doctor->pool->nodes[node].topo->addr;
-    bool valkey = servers[node].valkey[0] != '\0', older = false, mixed = false;
-    version_read(kw_cli_doctor_info(doctor, node), version);
-    for (unsigned i = 0; version[0] != '\0' && i < doctor->pool->count; i++) {
-        version_read(kw_cli_doctor_info(doctor, i), other);
-        if (other[0] == '\0') continue;
-        if (valkey != (servers[i].valkey[0] != '\0'))
+    const struct kw_node_info *server = &servers[node], *unreadable = NULL;
+    const char *version = KW_CLI_TEXT("%s %s", product_of(server), version_of(server));
+    bool valkey = server->valkey[0] != '\0', older = false, mixed = false;
+    if (version_of(server)[0] == '\0') return;
+    for (const struct kw_node_info *other = servers; other < servers + doctor->pool->count; other++) {
+        if (version_of(other)[0] == '\0') continue;
+        if (valkey != (other->valkey[0] != '\0'))
             mixed = true;
-        else if (strverscmp(other, version) > 0)
+        else if (strverscmp(version_of(other), version_of(server)) > 0)
             older = true;
-        if (!kw_node_info_reads_dumps(&servers[node], &servers[i])) memcpy(unreadable, other, sizeof(unreadable));
+        if (!kw_node_info_reads_dumps(server, other)) unreadable = other;
     }
-    if (mixed && valkey) kw_cli_doctor_add(doctor, KW_FAULT_MIXED_PRODUCTS, address, version, NULL);
-    if (version[0] != '\0' && !kw_release_is_tested(&servers[node]))
-        kw_cli_doctor_add(doctor, KW_FAULT_UNTESTED_SERVER, address, version, NULL);
-    if (older) kw_cli_doctor_add(doctor, KW_FAULT_SERVER_VERSION, address, version, NULL);
-    if (unreadable[0] == '\0') return;
-    (void)snprintf(detail, sizeof(detail), "%s cannot read %s", version, unreadable);
-    kw_cli_doctor_add(doctor, KW_FAULT_DUMP_FORMAT, address, detail, NULL);
+    if (mixed && valkey) kw_cli_doctor_add_node(doctor, KW_FAULT_MIXED_PRODUCTS, node, version, NULL);
+    if (!kw_release_is_tested(server)) kw_cli_doctor_add_node(doctor, KW_FAULT_UNTESTED_SERVER, node, version, NULL);
+    if (older) kw_cli_doctor_add_node(doctor, KW_FAULT_SERVER_VERSION, node, version, NULL);
+    if (unreadable == NULL) return;
+    const char *detail = KW_CLI_TEXT("%s cannot read %s %s", version, product_of(unreadable), version_of(unreadable));
+    kw_cli_doctor_add_node(doctor, KW_FAULT_DUMP_FORMAT, node, detail, NULL);
 }
 
 static void check_versions(struct kw_cli_doctor *doctor) {
@@ -250,7 +234,6 @@ static void check_versions(struct kw_cli_doctor *doctor) {
 
 static void check_setting(struct kw_cli_doctor *doctor, const char *name, const char *stored) {
     struct kw_cli_node_pool *pool = doctor->pool;
-    struct kw_str detail = {0};
     redisReply **replies = kw_cli_node_pool_broadcast(pool, "CONFIG GET %s", name);
     for (unsigned i = 0; i < pool->count; i++) {
         const redisReply *reply = replies[i];
@@ -260,22 +243,19 @@ static void check_setting(struct kw_cli_doctor *doctor, const char *name, const 
             kw_cli_line_add(&doctor->skipped, "'%s' on %s, because the node does not report it.", name,
                             pool->nodes[i].topo->addr);
         } else if (!kw_node_config_matches(name, stored, actual)) {
-            kw_str_clear(&detail);
-            kw_str_printf(&detail, "%s is '%s' instead of '%s'", name, actual, stored);
-            kw_cli_doctor_add_node(doctor, KW_FAULT_SETTING_DRIFT, i, detail.data, "CONFIG SET %s '%s'", name, stored);
+            const char *detail = KW_CLI_TEXT("%s is '%s' instead of '%s'", name, actual, stored);
+            kw_cli_doctor_add_node(doctor, KW_FAULT_SETTING_DRIFT, i, detail,
+                                   KW_CLI_TEXT("CONFIG SET %s '%s'", name, stored));
         }
     }
     kw_cli_node_pool_free_replies(pool, replies);
-    kw_str_deinit(&detail);
 }
 
 static void check_settings(struct kw_cli_doctor *doctor) {
     if (doctor->pool->meta == NULL) return;
     const redisReply *stored = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
-    if (stored == NULL) {
+    if (stored == NULL)
         kw_cli_line_add(&doctor->skipped, "Stored Redis settings, because the metadata service did not return them.");
-        return;
-    }
     for (size_t i = 0; i + 1 < kw_redis_len(stored); i += 2) {
         check_setting(doctor, kw_redis_string(stored->element[i]), kw_redis_string(stored->element[i + 1]));
     }
@@ -299,7 +279,7 @@ static void check_users(const struct kw_cli_doctor *doctor, struct kw_cli_pool_n
 
 static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *node, unsigned slot) {
     struct kw_script_probe probe;
-    struct kw_str error = {0}, text = {0};
+    struct kw_str error = {0};
     kw_script_probe_init(&probe, slot, NULL);
     redisReply *reply = kw_cli_pool_node_command_argv(node, KW_WRITE_PROBE_ARGS, probe.write_argv);
     const char *failure = reply == NULL ? KW_WRITE_PROBE_TIMEOUT : kw_redis_error(reply, "");
@@ -312,13 +292,12 @@ static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *
         kw_str_append_text(&error, KW_WRITE_PROBE_UNSAVED);
     check_users(doctor, node, slot, &error);
     if (error.len > 0) {
-        kw_str_printf(&text, "%s rejects writes (%s). %s", node->topo->addr, error.data,
-                      kw_write_probe_explain(error.data));
-        kw_cli_doctor_add(doctor, KW_FAULT_WRITES, text.data, NULL, NULL);
+        const char *text =
+            KW_CLI_TEXT("%s rejects writes (%s). %s", node->topo->addr, error.data, kw_write_probe_explain(error.data));
+        kw_cli_doctor_add(doctor, KW_FAULT_WRITES, text, NULL, NULL);
     }
     freeReplyObject(reply);
     kw_str_deinit(&error);
-    kw_str_deinit(&text);
 }
 
 static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *node, unsigned slot) {
@@ -327,8 +306,8 @@ static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_pool_node 
     redisReply *reply = kw_cli_pool_node_command_argv(node, KW_SCRIPT_PROBE_ARGS, probe.argv);
     if (reply == NULL) return;
     if (reply->type == REDIS_REPLY_ERROR && !kw_script_probe_is_inconclusive(reply->str))
-        kw_cli_doctor_add(doctor, KW_FAULT_SCRIPTS, node->topo->addr, reply->str, "keyway-cli failover %s",
-                          node->topo->addr);
+        kw_cli_doctor_add(doctor, KW_FAULT_SCRIPTS, node->topo->addr, reply->str,
+                          KW_CLI_TEXT("keyway-cli failover %s", node->topo->addr));
     freeReplyObject(reply);
 }
 

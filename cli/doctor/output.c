@@ -168,119 +168,85 @@ static const struct fault_texts {
 
 /* ---- Adding findings */
 
-static void add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
-                struct kw_str *command) {
-    KW_ASSERT(fault < KW_FAULTS && fault_texts[fault].code != NULL);
-    doctor->findings = kw_realloc(doctor->findings, (doctor->count + 1) * sizeof(*doctor->findings));
-    doctor->findings[doctor->count++] = (struct kw_cli_finding){
-        .fault = fault,
-        .subject = kw_strdup(subject),
-        .detail = kw_strdup(detail != NULL ? detail : ""),
-        .command = kw_strdup(command->len > 0 ? command->data : ""),
-    };
-    kw_str_deinit(command);
+static const char *text_of(const json_t *object, const char *name) {
+    return json_string_value(json_object_get(object, name));
 }
 
 void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
-                       const char *command, ...) {
-    struct kw_str text = {0};
-    va_list args;
-    va_start(args, command);
-    if (command != NULL) kw_str_vprintf(&text, command, args);
-    va_end(args);
-    add(doctor, fault, subject, detail, &text);
+                       const char *command) {
+    KW_ASSERT(fault < KW_FAULTS && fault_texts[fault].code != NULL);
+    if (doctor->findings[fault] == NULL) doctor->findings[fault] = json_array();
+    json_t *list = doctor->findings[fault];
+    size_t low = 0, high = json_array_size(list);
+    while (low < high) {
+        size_t middle = (low + high) / 2;
+        if (strverscmp(text_of(json_array_get(list, middle), "subject"), subject) > 0)
+            high = middle;
+        else
+            low = middle + 1;
+    }
+    json_t *finding = json_pack("{so so so}", "subject", kw_json_text(subject), "detail",
+                                kw_json_text(detail ? detail : ""), "command", kw_json_text(command ? command : ""));
+    json_array_insert_new(list, low, finding);
 }
 
 void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
-                            const char *command, ...) {
+                            const char *command) {
     KW_ASSERT(node < doctor->pool->count);
-    const struct kw_topo_node *at = doctor->pool->nodes[node].topo;
     struct kw_str text = {0};
-    va_list args;
-    va_start(args, command);
     if (command != NULL) kw_cli_node_pool_append_redis_cli(doctor->pool, node, &text);
-    if (command != NULL) kw_str_vprintf(&text, command, args);
-    va_end(args);
-    add(doctor, fault, at->addr, detail, &text);
+    if (command != NULL) kw_str_append_text(&text, command);
+    kw_cli_doctor_add(doctor, fault, doctor->pool->nodes[node].topo->addr, detail, text.data);
+    kw_str_deinit(&text);
 }
 
 /* ---- Grouping */
 
-static int by_subject(const void *a, const void *b) {
-    const struct kw_cli_finding *one = a, *other = b;
-    return strverscmp(one->subject, other->subject);
+/* Appends the group of findings that one sentence describes. Takes the reference to `findings`. */
+static void add_group(json_t *groups, const struct fault_texts *texts, const char *level, json_t *findings) {
+    struct kw_str text = {0};
+    size_t count = json_array_size(findings);
+    for (size_t i = 0; i < count && i < NAMED_MAX; i++) {
+        const json_t *finding = json_array_get(findings, i);
+        kw_str_printf(&text, "%s%s", i > 0 ? ", " : "", text_of(finding, "subject"));
+        if (text_of(finding, "detail")[0] != '\0') kw_str_printf(&text, " (%s)", text_of(finding, "detail"));
+    }
+    if (count > NAMED_MAX) kw_str_printf(&text, " and %zu more", count - NAMED_MAX);
+    if (texts->one[0] != '\0') kw_str_printf(&text, " %s.", count > 1 ? texts->several : texts->one);
+    json_array_append_new(groups, json_pack("{ss ss so ss so}", "code", texts->code, "level", level, "text",
+                                            kw_json_text(text.data), "why", texts->why, "where", findings));
+    kw_str_deinit(&text);
 }
-
-void kw_cli_doctor_sort(struct kw_cli_doctor *doctor) {
-    if (doctor->count > 0) qsort(doctor->findings, doctor->count, sizeof(*doctor->findings), by_subject);
-}
-
-/* The findings that one sentence describes. */
-struct group {
-    enum kw_cli_fault fault;
-    const struct kw_cli_finding *first;
-    size_t count;
-    size_t end;         /* index in the doctor's list at which the search stopped */
-    struct kw_str text; /* owned; the sentence */
-};
 
 /* A fault without text in the table has subjects that are complete sentences, so each forms its own group. */
-static void build_group(struct group *group, const struct kw_cli_doctor *doctor) {
-    const struct fault_texts *text = &fault_texts[group->fault];
-    while (group->end < doctor->count) {
-        const struct kw_cli_finding *finding = &doctor->findings[group->end++];
-        if (finding->fault != group->fault) continue;
-        if (group->count == 0) group->first = finding;
-        if (group->count++ >= NAMED_MAX) continue;
-        kw_str_printf(&group->text, "%s%s", group->count > 1 ? ", " : "", finding->subject);
-        if (finding->detail[0] != '\0') kw_str_printf(&group->text, " (%s)", finding->detail);
-        if (text->one[0] == '\0') return;
+static void add_groups(json_t *groups, const struct fault_texts *texts, const char *level, json_t *findings) {
+    if (findings != NULL && texts->one[0] != '\0') {
+        add_group(groups, texts, level, json_incref(findings));
+        return;
     }
-    if (group->count > NAMED_MAX) kw_str_printf(&group->text, " and %zu more", group->count - NAMED_MAX);
-    if (group->count > 0) kw_str_printf(&group->text, " %s.", group->count > 1 ? text->several : text->one);
+    for (size_t i = 0; i < json_array_size(findings); i++)
+        add_group(groups, texts, level, json_pack("[O]", json_array_get(findings, i)));
 }
 
-/* Iterates in the order of the faults, starting from a zeroed `group`. Returns false, and frees it, at the end. */
-static bool next_group(const struct kw_cli_doctor *doctor, struct group *group) {
-    kw_str_deinit(&group->text);
-    for (group->count = 0; group->fault < KW_FAULTS; group->fault++, group->end = 0) {
-        build_group(group, doctor);
-        if (group->count > 0) return true;
-    }
-    return false;
-}
+/* ---- Output */
 
-static bool is_problem(enum kw_cli_fault fault) {
-    return fault < KW_FAULT_SAME_HOST;
-}
-
-static unsigned count_groups(const struct kw_cli_doctor *doctor, bool problems) {
-    unsigned count = 0;
-    for (struct group group = {0}; next_group(doctor, &group);) count += is_problem(group.fault) == problems;
-    return count;
-}
-
-unsigned kw_cli_doctor_count_problems(const struct kw_cli_doctor *doctor) {
-    return count_groups(doctor, true);
-}
-
-/* ---- Text output */
-
-static void fault_print(const struct group *group, struct kw_str *out) {
-    KW_ASSERT(group->count > 0);
-    const char *why = fault_texts[group->fault].why, *command = group->first->command;
+static void group_print(const json_t *group, const char *mark, struct kw_str *out) {
+    const json_t *findings = json_object_get(group, "where");
+    KW_ASSERT(json_array_size(findings) > 0);
+    const char *command = text_of(json_array_get(findings, 0), "command");
     kw_str_append_text(out, "\n");
-    kw_cli_paragraph_print(out, is_problem(group->fault) ? "  ! " : "  - ", kw_arg_of(group->text.data));
-    kw_cli_paragraph_print(out, "    ", kw_arg_of(why));
+    kw_cli_paragraph_print(out, mark, kw_arg_of(text_of(group, "text")));
+    kw_cli_paragraph_print(out, "    ", kw_arg_of(text_of(group, "why")));
     if (command[0] == '\0') return;
     kw_str_printf(out, "      %s", command);
-    if (group->count > 1 && strncmp(command, "redis-cli", 9) == 0)
-        kw_str_printf(out, "   # repeat for the other%s", group->count > 2 ? "s" : "");
+    if (json_array_size(findings) > 1 && strncmp(command, "redis-cli", 9) == 0)
+        kw_str_printf(out, "   # repeat for the other%s", KW_CLI_PLURAL(json_array_size(findings) - 1));
     kw_str_append_text(out, "\n");
 }
 
-void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, struct kw_str *out) {
-    unsigned problems = count_groups(doctor, true), advice = count_groups(doctor, false);
+/* The problems are the first groups. */
+static void print(const struct kw_cli_doctor *doctor, const json_t *groups, unsigned problems, struct kw_str *out) {
+    unsigned advice = (unsigned)json_array_size(groups) - problems;
     if (problems == 0) kw_str_append_text(out, "No problems found");
     if (problems > 0) kw_str_printf(out, "%u problem%s found", problems, KW_CLI_PLURAL(problems));
     if (advice > 0) kw_str_printf(out, ", %u recommendation%s", advice, KW_CLI_PLURAL(advice));
@@ -289,7 +255,8 @@ void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, struct kw_str *out)
     if (doctor->pool->meta != NULL)
         kw_str_printf(out, ", %u %s", doctor->proxies, doctor->proxies == 1 ? "proxy" : "proxies");
     kw_str_printf(out, " and %llu of %llu key%s.\n", doctor->sampled, doctor->keys, KW_CLI_PLURAL(doctor->keys));
-    for (struct group group = {0}; next_group(doctor, &group);) fault_print(&group, out);
+    for (unsigned i = 0; i < problems + advice; i++)
+        group_print(json_array_get(groups, i), i < problems ? "  ! " : "  - ", out);
     if (kw_redis_len(doctor->shards) > 0) {
         kw_str_append_text(out, "\n");
         kw_cli_status_exposure_print(doctor->shards, out);
@@ -298,27 +265,23 @@ void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, struct kw_str *out)
     kw_cli_paragraphs_print(out, "  ? ", &doctor->skipped);
 }
 
-/* ---- JSON output */
-
-static json_t *fault_json(const struct kw_cli_doctor *doctor, const struct group *group) {
-    json_t *where = json_array();
-    for (const struct kw_cli_finding *at = group->first; at < doctor->findings + group->end; at++) {
-        if (at->fault != group->fault) continue;
-        json_array_append_new(where, json_pack("{so so so}", "subject", kw_json_text(at->subject), "detail",
-                                               kw_json_text(at->detail), "command", kw_json_text(at->command)));
-    }
-    return json_pack("{ss ss so ss so}", "code", fault_texts[group->fault].code, "level",
-                     is_problem(group->fault) ? "fault" : "advice", "text", kw_json_text(group->text.data), "why",
-                     fault_texts[group->fault].why, "where", where);
-}
-
-json_t *kw_cli_doctor_json(const struct kw_cli_doctor *doctor) {
-    json_t *findings = json_array();
-    for (struct group group = {0}; next_group(doctor, &group);)
-        json_array_append_new(findings, fault_json(doctor, &group));
-    return json_pack("{si si si sI sI so si so so}", "faults", kw_cli_doctor_count_problems(doctor), "shards",
-                     doctor->pool->shard_count, "nodes", doctor->pool->count, "keys", doctor->keys, "sampled",
-                     doctor->sampled, "findings", findings, "unavailable_slots", doctor->unavailable_slots,
-                     "not_looked_at", kw_cli_json_lines(&doctor->skipped), "failover",
-                     kw_cli_json_maps(doctor->shards));
+unsigned kw_cli_doctor_report(const struct kw_cli_doctor *doctor, bool json) {
+    struct kw_str out = {0};
+    json_t *groups = json_array();
+    enum kw_cli_fault fault = 0;
+    for (; fault < KW_FAULT_SAME_HOST; fault++)
+        add_groups(groups, &fault_texts[fault], "fault", doctor->findings[fault]);
+    unsigned problems = (unsigned)json_array_size(groups);
+    for (; fault < KW_FAULTS; fault++) add_groups(groups, &fault_texts[fault], "advice", doctor->findings[fault]);
+    if (json)
+        kw_cli_json_print(json_pack("{si si si sI sI sO si so so}", "faults", problems, "shards",
+                                    doctor->pool->shard_count, "nodes", doctor->pool->count, "keys", doctor->keys,
+                                    "sampled", doctor->sampled, "findings", groups, "unavailable_slots",
+                                    doctor->unavailable_slots, "not_looked_at", kw_cli_json_lines(&doctor->skipped),
+                                    "failover", kw_cli_json_maps(doctor->shards)));
+    else
+        print(doctor, groups, problems, &out);
+    kw_cli_output(&out);
+    json_decref(groups);
+    return problems;
 }

@@ -23,7 +23,6 @@ enum {
     UNEVEN_KEYS = 10000,  /* this and the next two: the smallest excess to report */
     UNEVEN_BYTES = 256 * 1024 * 1024,
     UNEVEN_SLOTS = 512,
-    TEXT_SIZE = 96,
 };
 
 /* ---- Slots */
@@ -37,31 +36,24 @@ static bool is_migrating(const struct kw_cli_doctor *doctor) {
 static void check_slots(struct kw_cli_doctor *doctor) {
     const struct kw_topology *topology = doctor->pool->topology;
     const char *any = topology->node_count > 0 ? topology->nodes[0].addr : "", *user = doctor->pool->login->user;
-    char subject[TEXT_SIZE];
-    struct kw_str fix = {0};
-    kw_str_printf(&fix, "redis-cli --cluster fix %s", any);
-    if (user != NULL) kw_str_printf(&fix, " --user %s", user);
+    const char *fix = KW_CLI_TEXT("redis-cli --cluster fix %s%s%s", any, user ? " --user " : "", user ? user : "");
     unsigned unassigned = KW_SLOT_COUNT - topology->owned_slots;
     bool migrating = is_migrating(doctor);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && unassigned > 0; slot++) {
         if (topology->owner[slot] >= 0) continue;
-        (void)snprintf(subject, sizeof(subject), unassigned > 1 ? "Slot %u and %u more" : "Slot %u", slot,
-                       unassigned - 1);
-        kw_cli_doctor_add(doctor, KW_FAULT_NO_OWNER, subject, NULL, "%s", fix.data);
+        const char *subject = KW_CLI_TEXT(unassigned > 1 ? "Slot %u and %u more" : "Slot %u", slot, unassigned - 1);
+        kw_cli_doctor_add(doctor, KW_FAULT_NO_OWNER, subject, NULL, fix);
         break;
     }
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && !migrating; slot++) {
         if (!kw_topology_slot_open(topology, slot)) continue;
-        (void)snprintf(subject, sizeof(subject), "Slot %u", slot);
-        kw_cli_doctor_add(doctor, KW_FAULT_OPEN_SLOT, subject, NULL, "%s", fix.data);
+        kw_cli_doctor_add(doctor, KW_FAULT_OPEN_SLOT, KW_CLI_TEXT("Slot %u", slot), NULL, fix);
     }
-    kw_str_deinit(&fix);
 }
 
 /* ---- Replicas */
 
 static void check_replica(struct kw_cli_doctor *doctor, unsigned node, const char *primary) {
-    char detail[TEXT_SIZE], size[KW_CLI_AMOUNT_SIZE];
     const char *info = kw_cli_doctor_info(doctor, node);
     long long lag_bytes =
         kw_redis_info_number(primary, "master_repl_offset") - kw_redis_info_number(info, "slave_repl_offset");
@@ -72,8 +64,7 @@ static void check_replica(struct kw_cli_doctor *doctor, unsigned node, const cha
     } else if (kw_redis_info_is(info, "master_link_status", "down")) {
         kw_cli_doctor_add_node(doctor, KW_FAULT_NO_LINK, node, NULL, "INFO replication");
     } else if (lag_bytes > MAX_LAG_BYTES || (lag_bytes > 0 && kw_cli_node_is_out_of_sync(known))) {
-        (void)snprintf(detail, sizeof(detail), "%s", kw_cli_amount_bytes(size, (unsigned long long)lag_bytes));
-        kw_cli_doctor_add_node(doctor, KW_FAULT_REPLICA_LAG, node, detail, "INFO replication");
+        kw_cli_doctor_add_node(doctor, KW_FAULT_REPLICA_LAG, node, KW_CLI_BYTES(lag_bytes), "INFO replication");
     }
 }
 
@@ -90,7 +81,7 @@ static void check_replicas(struct kw_cli_doctor *doctor, unsigned shard) {
     }
     if (on_other_host && node->replica_count > 0) return;
     kw_cli_doctor_add(doctor, node->replica_count == 0 ? KW_FAULT_NO_REPLICA : KW_FAULT_SAME_HOST, node->addr, NULL,
-                      "keyway-cli node add HOST:PORT --replica-of %s", node->addr);
+                      KW_CLI_TEXT("keyway-cli node add HOST:PORT --replica-of %s", node->addr));
 }
 
 /* ---- Balance */
@@ -116,25 +107,17 @@ static unsigned long long load_of(const struct kw_cli_doctor *doctor, enum load 
     }
 }
 
-static void load_text(char out[KW_CLI_AMOUNT_SIZE], enum load load, unsigned long long amount) {
-    if (load == MEMORY)
-        (void)kw_cli_amount_bytes(out, amount);
-    else
-        (void)snprintf(out, KW_CLI_AMOUNT_SIZE, "%llu", amount);
-}
-
 static void check_balance(struct kw_cli_doctor *doctor, enum load load) {
     const struct kw_cli_node_pool *pool = doctor->pool;
     unsigned long long all = 0;
     for (unsigned i = 0; i < pool->shard_count; i++) all += load_of(doctor, load, pool->primaries[i]);
     for (unsigned i = 0; i < pool->shard_count; i++) {
-        char detail[TEXT_SIZE], has[KW_CLI_AMOUNT_SIZE], usual[KW_CLI_AMOUNT_SIZE];
         unsigned long long one = load_of(doctor, load, pool->primaries[i]), average = all / pool->shard_count;
         if (one < average + loads[load].min_excess || one * 100 < average * UNEVEN_PERCENT) continue;
-        load_text(has, load, one);
-        load_text(usual, load, average);
-        (void)snprintf(detail, sizeof(detail), "%s%s; the average is %s", has, loads[load].unit, usual);
-        kw_cli_doctor_add(doctor, loads[load].fault, pool->nodes[pool->primaries[i]].topo->addr, detail, "%s",
+        const char *detail = load == MEMORY
+                                 ? KW_CLI_TEXT("%s; the average is %s", KW_CLI_BYTES(one), KW_CLI_BYTES(average))
+                                 : KW_CLI_TEXT("%llu%s; the average is %llu", one, loads[load].unit, average);
+        kw_cli_doctor_add(doctor, loads[load].fault, pool->nodes[pool->primaries[i]].topo->addr, detail,
                           loads[load].command);
     }
 }
@@ -172,10 +155,7 @@ static void add_missing_ttl(struct kw_cli_doctor *doctor, enum kw_cli_fault faul
     struct kw_str cli = {0};
     kw_cli_node_pool_append_redis_cli(doctor->pool, key->node, &cli);
     bool plain = strpbrk(shown, "'\\ ") == NULL && strlen(shown) == key->name->len;
-    if (plain)
-        kw_cli_doctor_add(doctor, fault, shown, NULL, "%sEXPIRE '%s' 60", cli.data, shown);
-    else
-        kw_cli_doctor_add(doctor, fault, shown, NULL, NULL);
+    kw_cli_doctor_add(doctor, fault, shown, NULL, plain ? KW_CLI_TEXT("%sEXPIRE '%s' 60", cli.data, shown) : NULL);
     kw_str_deinit(&cli);
 }
 
