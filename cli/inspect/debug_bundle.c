@@ -184,9 +184,7 @@ static void collect_processes(struct bundle *bundle, struct kw_cli_context *cli)
 
 /* Starts a command whose output goes to COMMAND.txt. This process must not have any threads or connections yet. */
 static void start_report(struct bundle *bundle, const struct kw_cli_command *command) {
-    char name[64];
-    (void)snprintf(name, sizeof(name), "%s.txt", command->name);
-    FILE *file = create_file(bundle, "", name);
+    FILE *file = create_file(bundle, "", KW_CLI_TEXT("%s.txt", command->name));
     if (file == NULL) return;
     if (fork() == 0) {
         (void)dup2(fileno(file), STDOUT_FILENO);
@@ -237,24 +235,19 @@ static bool write_bundle(struct bundle *bundle, struct kw_cli_context *cli, int 
         (void)fprintf(stderr, "Some data is missing:\n%s\n", bundle->errors.data);
     }
     if (bundle->reached == 0)
-        kw_report_error("No process has responded. Check the cluster's address and the credentials.");
-    else if (bundle->write_errno != 0)
-        kw_report_error("Cannot write to %s: %s.", bundle->parent, strerror(bundle->write_errno));
-    else if (!archive(bundle, fd))
-        kw_report_error("Cannot write the archive. Check the free disk space, and that tar and gzip are installed.");
-    else
-        return true;
-    return false;
+        return kw_report_error("No process has responded. Check the cluster's address and the credentials.");
+    if (bundle->write_errno != 0)
+        return kw_report_error("Cannot write to %s: %s.", bundle->parent, strerror(bundle->write_errno));
+    if (archive(bundle, fd)) return true;
+    return kw_report_error("Cannot write the archive. Check the free disk space, and that tar and gzip are installed.");
 }
 
 static int run(struct kw_cli_context *cli) {
     struct bundle bundle = {0};
-    char default_path[64];
     struct tm utc;
     (void)strftime(bundle.name, sizeof(bundle.name), "keyway-debug-%Y%m%dT%H%M%SZ",
                    gmtime_r(&(time_t){time(NULL)}, &utc));
-    (void)snprintf(default_path, sizeof(default_path), "%s.tar.gz", bundle.name);
-    const char *path = output != NULL ? output : default_path;
+    const char *path = output != NULL ? output : KW_CLI_TEXT("%s.tar.gz", bundle.name);
     (void)snprintf(bundle.parent, sizeof(bundle.parent), "%s.XXXXXX", path);
     int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     bool ok = fd >= 0 && mkdtemp(bundle.parent) != NULL;

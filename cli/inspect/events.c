@@ -21,15 +21,13 @@ static struct {
     const char *type;
 } request = {.count = 50};
 
-static bool parse_type(const char *value) {
+static bool check_type(const char *value) {
     static const char *const groups[] = {"cluster", "shard", "node",     "failover", "migration",
                                          "setting", "users", "families", "proxy",    "meta"};
     for (size_t i = 0; i < KW_ARRAY_LEN(groups); i++) {
-        if (strcmp(value, groups[i]) == 0) request.type = value;
+        if (strcmp(value, groups[i]) == 0) return true;
     }
-    if (request.type != value)
-        kw_report_error("Unknown event type '%s'. Run `keyway-cli events --help` to list the types.", value);
-    return request.type == value;
+    return kw_report_error("Unknown event type '%s'. Run `keyway-cli events --help` to list the types.", value);
 }
 
 static const struct kw_cli_option options[] = {
@@ -39,7 +37,7 @@ static const struct kw_cli_option options[] = {
     {"type", "TYPE",
      "Show only one type of event: cluster, shard, node, failover, migration, setting, users, families, "
      "proxy or meta",
-     .parse = parse_type},
+     .string = &request.type, .parse = check_type},
     {"json", NULL, "Print output as JSON, one line per event", .flag = &kw_cli.json},
     {0},
 };
@@ -97,9 +95,7 @@ static struct position last_position(const redisReply *events) {
 
 /* Queries the leader, because a follower may be behind the events that were already printed. */
 static const redisReply *fetch_after(struct kw_cli_meta_link *link, long long id) {
-    char after[24], count[24];
-    (void)snprintf(after, sizeof(after), "%lld", id);
-    (void)snprintf(count, sizeof(count), "%d", HISTORY_MAX);
+    const char *after = KW_CLI_NUMBER(id), *count = KW_CLI_NUMBER(HISTORY_MAX);
     return kw_cli_meta_call(link, KW_CLI_META_LEADER, "HISTORY", "AFTER", after, "COUNT", count, NULL);
 }
 
@@ -137,9 +133,8 @@ static int follow(const struct kw_cli_context *cli, struct position last) {
 
 /* The history matters most during an outage, so any node's copy will do if there is no leader. */
 static const redisReply *fetch_history(struct kw_cli_meta_link *link) {
-    char count[24];
     bool filtered = request.shard != 0 || request.type != NULL;
-    (void)snprintf(count, sizeof(count), "%u", filtered ? HISTORY_MAX : request.count + 1);
+    const char *count = KW_CLI_NUMBER(filtered ? HISTORY_MAX : request.count + 1);
     const redisReply *events = kw_cli_meta_call(link, KW_CLI_META_LEADER, "HISTORY", "COUNT", count, NULL);
     if (events != NULL || link->code == KW_EPROTOCOL || link->code == KW_EINVALID) return events;
     events = kw_cli_meta_call(link, KW_CLI_META_ANY, "HISTORY", "COUNT", count, NULL);

@@ -7,6 +7,7 @@
 
 #include "base/alloc.h"
 #include "cli/connect/link.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
@@ -29,18 +30,6 @@ static void row_add(void *ctx, const redisReply *map) {
     hot->rows[hot->count++] = (struct kw_cli_hot_row){kw_strndup(name, len), len, (unsigned)slot, per_second};
 }
 
-/* Returns the proxy's rows, which the caller frees, or NULL after reporting an error. */
-static redisReply *query_proxy(const char *address, const char *subcommand, unsigned limit) {
-    char error[KW_CLI_LINK_ERROR_SIZE], command[64];
-    (void)snprintf(command, sizeof(command), "KEYWAY %s %u", subcommand, limit);
-    redisReply *reply = kw_cli_link_ask(&kw_cli_credentials()->proxy, address, KW_CLI_PROXY_TIMEOUT_MS, command, error);
-    if (kw_redis_is(reply, REDIS_REPLY_ARRAY)) return reply;
-    kw_report_error("The results do not include samples from proxy %s: %s", address,
-                    kw_redis_error(reply, reply != NULL ? "unexpected reply" : error));
-    freeReplyObject(reply);
-    return NULL;
-}
-
 unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand, unsigned limit,
                           void (*add)(void *ctx, const redisReply *row), void *ctx, unsigned *missing) {
     const redisReply *list = NULL;
@@ -52,10 +41,16 @@ unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, cons
         const char *address = proxy != NULL ? proxy : kw_redis_map_string(kw_redis_at(list, i), "address");
         /* A restarted proxy is listed twice for a while. */
         if (kw_redis_find_map(list, "address", address) != kw_redis_at(list, i)) continue;
-        redisReply *rows = query_proxy(address, subcommand, limit);
+        char error[KW_CLI_LINK_ERROR_SIZE] = "unexpected reply";
+        redisReply *rows = kw_cli_link_ask(&kw_cli_credentials()->proxy, address, KW_CLI_PROXY_TIMEOUT_MS,
+                                           KW_CLI_TEXT("KEYWAY %s %u", subcommand, limit), error);
+        bool good = kw_redis_is(rows, REDIS_REPLY_ARRAY);
+        if (!good)
+            kw_report_error("The results do not include samples from proxy %s: %s", address,
+                            kw_redis_error(rows, error));
         KW_REDIS_FOREACH (row, rows) add(ctx, row);
-        responded += rows != NULL;
-        *missing += rows == NULL;
+        responded += good;
+        *missing += !good;
         freeReplyObject(rows);
     }
     return responded;

@@ -555,8 +555,7 @@ static void print(const struct top *top, const struct sums *sums, struct kw_str 
 /* ---- JSON output */
 
 static json_t *rounded(double value, int decimals) {
-    char text[64];
-    (void)snprintf(text, sizeof(text), "%.*f", decimals, value);
+    const char *text = KW_CLI_TEXT("%.*f", decimals, value);
     return decimals > 0 ? json_real(strtod(text, NULL)) : json_integer(strtoll(text, NULL, 10));
 }
 

@@ -48,12 +48,6 @@ static int report_detached(const redisReply *failures) {
     return KW_EXIT_DEGRADED;
 }
 
-static int send_detach(struct kw_cli_meta_link *link) {
-    if (!kw_cli_change("detach the cluster and restore Redis Cluster's built-in failover")) return KW_EXIT_OK;
-    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);
-    return reply != NULL ? report_detached(reply) : kw_cli_meta_failed(link, "detach");
-}
-
 static int detach(const struct kw_cli_context *cli) {
     struct kw_cli_meta_link *link = cli->meta;
     const redisReply *status = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
@@ -62,7 +56,10 @@ static int detach(const struct kw_cli_context *cli) {
         kw_report_error("Cannot detach: no cluster is attached.");
         return KW_EXIT_FAILED;
     }
-    return cli->yes || cli->dry_run || confirm(status) ? send_detach(link) : KW_EXIT_FAILED;
+    if (!cli->yes && !cli->dry_run && !confirm(status)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("detach the cluster and restore Redis Cluster's built-in failover")) return KW_EXIT_OK;
+    const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);
+    return reply != NULL ? report_detached(reply) : kw_cli_meta_failed(link, "detach");
 }
 
 /* ---- Without the metadata service */
@@ -71,18 +68,15 @@ static int detach(const struct kw_cli_context *cli) {
  * Returns true if the service still manages the cluster. It could then promote a different replica than Redis elects.
  */
 static bool is_managed(struct kw_cli_meta_link *link, const struct kw_topology *topo) {
-    struct kw_cli_cluster cluster = {0};
     bool managed = false;
     link->limit_ms = META_TIMEOUT_MS;
-    cluster.nodes = kw_cli_meta_keep(link, kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL));
-    for (unsigned i = 0; i < topo->node_count && !managed; i++) {
-        managed = kw_cli_cluster_by_id(&cluster, topo->nodes[i].id) != NULL;
-    }
+    const redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
+    for (unsigned i = 0; i < topo->node_count; i++)
+        managed |= kw_redis_find_map(nodes, "id", topo->nodes[i].id) != NULL;
     if (managed)
         kw_report_error("The metadata service at %s is still running and manages this cluster. Run `keyway-cli detach` "
                         "without --nodes.",
                         link->node);
-    kw_cli_cluster_deinit(&cluster);
     return managed;
 }
 
@@ -119,15 +113,12 @@ static int release(const struct kw_topology *topo, const struct kw_cli_login *lo
     return released < topo->node_count ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
-static int release_from(const struct kw_cli_context *cli) {
+static int run(struct kw_cli_context *cli) {
+    if (first_node == NULL) return detach(cli);
     struct kw_topology *topo = kw_cli_topology_read(&cli->login, first_node, NODE_TIMEOUT_MS);
     int code = topo != NULL && !is_managed(cli->meta, topo) ? release(topo, &cli->login) : KW_EXIT_FAILED;
     kw_topology_unref(topo);
     return code;
-}
-
-static int run(struct kw_cli_context *cli) {
-    return first_node != NULL ? release_from(cli) : detach(cli);
 }
 
 const struct kw_cli_command kw_cli_command_detach = {

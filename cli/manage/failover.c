@@ -112,14 +112,9 @@ static void report_success(const struct kw_cli_context *cli, const char *old, co
 static const redisReply *send_failover(struct kw_cli_meta_link *link, const redisReply *primary, const redisReply *to,
                                        bool force) {
     KW_ASSERT(!kw_cli_is_dry_run());
-    const char *argv[5] = {"FAILOVER", kw_redis_map_string(primary, "id")};
-    size_t count = 2;
-    if (to != NULL) {
-        argv[count++] = "TO";
-        argv[count++] = kw_redis_map_string(to, "id");
-    }
-    if (force) argv[count++] = "FORCE";
-    return kw_cli_meta_call_argv(link, KW_CLI_META_ONCE, argv, NULL, count);
+    const char *id = kw_redis_map_string(primary, "id"), *option = force ? "FORCE" : NULL;
+    if (to == NULL) return kw_cli_meta_call(link, KW_CLI_META_ONCE, "FAILOVER", id, option, NULL);
+    return kw_cli_meta_call(link, KW_CLI_META_ONCE, "FAILOVER", id, "TO", kw_redis_map_string(to, "id"), option, NULL);
 }
 
 static bool announce(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
@@ -180,13 +175,12 @@ static int run(struct kw_cli_context *cli) {
 /* ---- Pausing */
 
 static int pause_failover(struct kw_cli_context *cli) {
-    char ms[24], end[32] = "";
+    char end[32] = "";
     struct tm utc;
     time_t until = (time_t)(kw_clock_wall_us() / 1000000 + pause_s);
     if (!kw_cli_change("pause automatic failover")) return KW_EXIT_OK;
-    (void)snprintf(ms, sizeof(ms), "%llu", pause_s * 1000ULL);
-    const redisReply *reply =
-        kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "PAUSE", pause_s ? ms : NULL, NULL);
+    const char *ms = pause_s ? KW_CLI_NUMBER(pause_s * 1000ULL) : NULL;
+    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "PAUSE", ms, NULL);
     if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     if (gmtime_r(&until, &utc) != NULL) (void)strftime(end, sizeof(end), "%Y-%m-%dT%H:%M:%SZ", &utc);
     if (cli->json)

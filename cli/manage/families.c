@@ -51,7 +51,7 @@ struct family_stats {
     unsigned long long keys;
     struct violations untagged;     /* keys that lack their hash tag */
     struct violations inaccessible; /* keys stored under a name that applications cannot use */
-    uint32_t *slots;                /* owned; key count per slot */
+    uint32_t slots[KW_SLOT_COUNT];  /* key count per slot */
 };
 
 struct check {
@@ -195,14 +195,10 @@ static bool families_read(struct check *check) {
     if (extra_families.len > 0) kw_str_printf(&lines, "%s%s", lines.len > 0 ? "\n" : "", extra_families.data);
     check->families = kw_families_new(lines.len ? lines.data : "", why, sizeof(why));
     kw_str_deinit(&lines);
-    if (!check->families) {
-        kw_report_error("Invalid family definition: %s", why);
-    } else if (!kw_families_count(check->families)) {
-        kw_report_error("No key families are defined. To test one before you define it, pass --family 'NAME PATTERN'.");
-    } else {
-        return true;
-    }
-    return false;
+    if (!check->families) return kw_report_error("Invalid family definition: %s", why);
+    if (kw_families_count(check->families) > 0) return true;
+    return kw_report_error(
+        "No key families are defined. To test one before you define it, pass --family 'NAME PATTERN'.");
 }
 
 static int run_check(struct check *check, bool json) {
@@ -210,7 +206,6 @@ static int run_check(struct check *check, bool json) {
     size_t count = kw_families_count(check->families);
     check->node_keys = kw_calloc(check->pool->count + 1, sizeof(*check->node_keys));
     check->stats = kw_calloc(count, sizeof(*check->stats));
-    for (size_t i = 0; i < count; i++) check->stats[i].slots = kw_calloc(KW_SLOT_COUNT, sizeof(uint32_t));
     scan_keys(check);
     int code = json ? print_json(check) : print_check(check);
     return kw_cli_node_pool_report_unreachable(check->pool) ? KW_EXIT_FAILED : code;
@@ -220,7 +215,6 @@ static void check_deinit(struct check *check) {
     for (size_t i = 0; check->stats && i < kw_families_count(check->families); i++) {
         kw_free(check->stats[i].untagged.example);
         kw_free(check->stats[i].inaccessible.example);
-        kw_free(check->stats[i].slots);
     }
     kw_free(check->stats);
     kw_free(check->node_keys);
@@ -264,8 +258,7 @@ static void append_violations(const redisReply *stats, struct kw_str *out) {
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(kinds); i++) {
         long long count = kw_redis_map_int(stats, kinds[i].field, 0);
-        char example[40];
-        (void)snprintf(example, sizeof(example), "%s_example", kinds[i].field);
+        const char *example = KW_CLI_TEXT("%s_example", kinds[i].field);
         if (count > 0)
             kw_str_printf(out, "%s in family '%s': %lld (most recent: %s)\n", kinds[i].what,
                           kw_redis_map_string(stats, "name"), count, kw_redis_map_string(stats, example));

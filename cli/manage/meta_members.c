@@ -162,20 +162,18 @@ static bool id_parse(const char *text, char id[ID_SIZE]) {
 
 /* Validates HOST:PORT[:RAFTPORT], with an IPv6 host in brackets. Returns false after reporting an error. */
 static bool address_check(const char *text) {
-    char host_port[ADDRESS_SIZE];
     char why[128];
     uint64_t port;
     const char *close = text[0] == '[' ? strchr(text, ']') : NULL;
     const char *first = strchr(close != NULL ? close : text, ':');
     const char *second = first != NULL ? strchr(first + 1, ':') : NULL;
     size_t len = second != NULL ? (size_t)(second - text) : strlen(text);
-    if (len >= sizeof(host_port) || strpbrk(text, ", \t\n") != NULL || first == NULL) {
+    if (len >= ADDRESS_SIZE || strpbrk(text, ", \t\n") != NULL || first == NULL) {
         kw_report_error("Invalid address '%s'. Use HOST:PORT or HOST:PORT:RAFTPORT, and put an IPv6 host in brackets.",
                         text);
         return false;
     }
-    (void)snprintf(host_port, sizeof(host_port), "%.*s", (int)len, text);
-    if (kw_seeds_parse(NULL, host_port, why, sizeof(why)) < 0) {
+    if (kw_seeds_parse(NULL, KW_CLI_TEXT("%.*s", (int)len, text), why, sizeof(why)) < 0) {
         kw_report_error("Invalid address '%s': %s", text, why);
         return false;
     }
@@ -200,9 +198,12 @@ static int list(struct kw_cli_context *cli) {
     return KW_EXIT_OK;
 }
 
-/* Prints the members after a successful change. Failing to list them does not affect the exit code. */
-static int finish_change(struct kw_cli_context *cli) {
-    (void)fflush(stdout);
+/* Sends KEYWAY META, and prints `done` and the members. Failing to list them does not affect the exit code. */
+static int change_members(struct kw_cli_context *cli, const char *action, const char *id, const char *address,
+                          const char *done) {
+    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", action, id, address, NULL);
+    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
+    kw_report_progress("%s\n", done);
     (void)list(cli);
     return KW_EXIT_OK;
 }
@@ -224,10 +225,8 @@ static int add(struct kw_cli_context *cli) {
     if (!id_parse(cli->args[0], id) || !address_check(cli->args[1])) return KW_EXIT_USAGE;
     if (!is_plausible(cli, NULL)) return KW_EXIT_FAILED;
     if (!kw_cli_change("add metadata node %s (%s)", id, cli->args[1])) return KW_EXIT_OK;
-    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "ADD", id, cli->args[1], NULL);
-    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
-    (void)printf("Metadata node %s (%s) is now a voting member.\n\n", id, cli->args[1]);
-    return finish_change(cli);
+    return change_members(cli, "ADD", id, cli->args[1],
+                          KW_CLI_TEXT("Metadata node %s (%s) is now a voting member.", id, cli->args[1]));
 }
 
 static int remove_member(struct kw_cli_context *cli) {
@@ -235,10 +234,8 @@ static int remove_member(struct kw_cli_context *cli) {
     if (!id_parse(cli->args[0], id)) return KW_EXIT_USAGE;
     if (!is_plausible(cli, id)) return KW_EXIT_FAILED;
     if (!kw_cli_change("remove metadata node %s permanently", id)) return KW_EXIT_OK;
-    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "REMOVE", id, NULL);
-    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
-    (void)printf("Removed metadata node %s. You can stop its process. Its ID cannot be reused.\n\n", id);
-    return finish_change(cli);
+    const char *done = KW_CLI_TEXT("Removed metadata node %s. You can stop its process. Its ID cannot be reused.", id);
+    return change_members(cli, "REMOVE", id, NULL, done);
 }
 
 static int transfer(struct kw_cli_context *cli) {
@@ -248,14 +245,8 @@ static int transfer(struct kw_cli_context *cli) {
     if (!is_plausible(cli, named ? id : NULL)) return KW_EXIT_FAILED;
     if (!kw_cli_change("make %s%s the leader", named ? "metadata node " : "another metadata node", named ? id : ""))
         return KW_EXIT_OK;
-    const redisReply *reply =
-        kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "TRANSFER", named ? id : (const char *)NULL, NULL);
-    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
-    if (named)
-        (void)printf("Metadata node %s is now the leader.\n\n", id);
-    else
-        (void)printf("Transferred leadership to another metadata node.\n\n");
-    return finish_change(cli);
+    if (!named) return change_members(cli, "TRANSFER", NULL, NULL, "Transferred leadership to another metadata node.");
+    return change_members(cli, "TRANSFER", id, NULL, KW_CLI_TEXT("Metadata node %s is now the leader.", id));
 }
 
 static const struct kw_cli_option options[] = {

@@ -42,11 +42,10 @@ void kw_cli_migration_add_arg(const char *arg) {
 
 /* Returns the number after "name=" in the text of an operation (cluster/migration/operation_record.c), or 0. */
 static unsigned long long field(const char *text, const char *name) {
-    char prefix[32];
-    int len = snprintf(prefix, sizeof(prefix), "%s=", name);
+    const char *prefix = KW_CLI_TEXT("%s=", name);
     const char *at = strstr(text, prefix);
     while (at != NULL && at > text && at[-1] != ' ') at = strstr(at + 1, prefix);
-    return at != NULL ? strtoull(at + len, NULL, 10) : 0;
+    return at != NULL ? strtoull(at + strlen(prefix), NULL, 10) : 0;
 }
 
 static const redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
@@ -349,13 +348,11 @@ static int follow_progress(struct kw_cli_meta_link *link, bool json) {
         if (reply == NULL) return KW_EXIT_FAILED;
         const char *text = running_text(reply);
         active = text[0] != '\0';
-        if (active && is_stuck(&progress, text)) {
-            report_stuck(&progress, text);
-            freeReplyObject(reply);
-            return KW_EXIT_FAILED;
-        }
-        if (active && !json) progress_show(link, &progress, text);
+        bool stuck = active && is_stuck(&progress, text);
+        if (stuck) report_stuck(&progress, text);
+        if (active && !stuck && !json) progress_show(link, &progress, text);
         freeReplyObject(reply);
+        if (stuck) return KW_EXIT_FAILED;
         if (active) kw_process_pause_ms(POLL_MS);
     }
     if (progress.shown && isatty(STDOUT_FILENO) == 1) (void)fputs("\r\033[K", stdout);
@@ -399,9 +396,8 @@ static bool relocate_queues(struct kw_cli_meta_link *link, const redisReply *leg
     const char *ranges = kw_redis_map_string(leg, "slots"), *target = kw_redis_map_string(leg, "to");
     (void)kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges));
     for (unsigned slot = 0; (slot = kw_slot_set_next(&slots, slot)) < KW_SLOT_COUNT; slot++) {
-        char number[8];
         if (!size.slots[slot].has_queue) continue;
-        (void)snprintf(number, sizeof(number), "%u", slot);
+        const char *number = KW_CLI_NUMBER(slot);
         kw_report_progress("Moving the job queues of slot %u to %s. They keep running.", slot, target);
         link->block_ms = RELOCATE_MS;
         const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ONCE, "FAMILY", "RELOCATE", number, target, NULL);

@@ -292,8 +292,7 @@ static void skip_rejoin_delay(struct addition *add) {
 static bool wait_until_listed(struct addition *add, struct kw_cli_meta_link *link) {
     struct kw_cli_cluster now = {0};
     bool seen = false;
-    while (!seen) {
-        if (!kw_cli_cluster_read(&now, link, add->options->command)) break;
+    while (!seen && kw_cli_cluster_read(&now, link, add->options->command)) {
         const redisReply *node = kw_cli_cluster_by_id(&now, add->id);
         seen = node != NULL && kw_cli_cluster_is_primary(node) == (add->primary == NULL);
         if (!seen && !kw_cli_node_wait(add->deadline_ms, add->node.name, "to appear in the metadata service")) break;

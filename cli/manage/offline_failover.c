@@ -13,6 +13,7 @@
 #include "base/str.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
+#include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cluster/failover/step_planner.h"
@@ -59,14 +60,12 @@ static bool check_replica(struct promotion *p) {
 /* Returns true if the node, whose CLUSTER NODES this is, is moving slots with the shard, or has just taken some. */
 static bool shows_migration(const struct promotion *p, const char *nodes, bool is_peer) {
     struct kw_slot_set own = {0};
-    char mark[KW_TOPO_ID_LEN + 3];
     bool is_settled = kw_cli_cluster_nodes_own_slots(nodes, &own);
     if (is_peer) return !is_settled;
     for (unsigned slot = kw_slot_set_next(&own, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&own, slot + 1)) {
         if (p->view->owner[slot] == p->view->nodes[p->replica.self].primary_index) return true;
     }
-    (void)snprintf(mark, sizeof(mark), "-%s]", p->view->nodes[p->old].id);
-    return strstr(nodes, mark) != NULL;
+    return strstr(nodes, KW_CLI_TEXT("-%s]", p->view->nodes[p->old].id)) != NULL;
 }
 
 /* The replica's node table may be out of date, so a node's own order also makes it a peer. */
@@ -93,9 +92,7 @@ static bool check_node(struct promotion *p, int index, bool force) {
     if (!force || !is_unlinked || info.order.synced_term < p->info.order.synced_term ||
         (info.offset <= p->info.offset && (p->info.keys > 0 || info.keys == 0)))
         return true;
-    (void)snprintf(p->error, sizeof(p->error), "replica %.100s has more data. Promote that one, or stop it first",
-                   node->addr);
-    return false;
+    return fail(p, KW_CLI_TEXT("replica %.100s has more data. Promote that one, or stop it first", node->addr));
 }
 
 static bool check_primary(struct promotion *p) {
@@ -123,8 +120,7 @@ static bool catch_up(struct promotion *p) {
 }
 
 static bool end_lease(struct promotion *p) {
-    char command[sizeof(KW_LEASE_COMMAND " REVOKE ") + KW_TOPO_ID_LEN];
-    (void)snprintf(command, sizeof(command), KW_LEASE_COMMAND " REVOKE %s", p->view->nodes[p->old].id);
+    const char *command = KW_CLI_TEXT(KW_LEASE_COMMAND " REVOKE %s", p->view->nodes[p->old].id);
     for (uint64_t since_ms = kw_clock_ms(); keeps_waiting(since_ms);) {
         if (kw_cli_link_number(p->replica.link, command, -1) == 0) return true;
     }

@@ -156,10 +156,8 @@ static bool drain_check(struct kw_cli_context *cli) {
 
 static bool drain_start(struct kw_cli_context *cli, char error[ERROR_SIZE]) {
     KW_ASSERT(!kw_cli_is_dry_run() && !drain_options.cancel);
-    char delay[24] = "", format[64];
-    if (drain_options.has_delay) (void)snprintf(delay, sizeof(delay), " DELAY %u", drain_options.delay_s);
-    (void)snprintf(format, sizeof(format), "KEYWAY DRAIN START%s%s", delay,
-                   drain_options.redirect != NULL ? " REDIRECT %s" : "");
+    const char *delay = drain_options.has_delay ? KW_CLI_TEXT(" DELAY %u", drain_options.delay_s) : "";
+    const char *format = KW_CLI_TEXT("KEYWAY DRAIN START%s%s", delay, drain_options.redirect ? " REDIRECT %s" : "");
     return kw_cli_link_succeeds(cli->proxy, error, ERROR_SIZE, format, drain_options.redirect);
 }
 

@@ -45,13 +45,14 @@ static bool batch_send(struct kw_cli_node_pool *pool, unsigned shard, struct bat
     const char *argv[BATCH + 4] = {"EVAL", kw_lua_checks_slot_costs, "0", sample_size};
     struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[shard]];
     batch->count = 0;
+    if (node->link == NULL) return false;
     for (; batch->at < KW_SLOT_COUNT && batch->count < BATCH; batch->at++) {
         if (pool->topology->owner[batch->at] != (int)pool->primaries[shard]) continue;
         (void)snprintf(numbers[batch->count], sizeof(numbers[0]), "%u", batch->at);
         argv[4 + batch->count] = numbers[batch->count];
         batch->slots[batch->count++] = batch->at;
     }
-    if (batch->count == 0 || node->link == NULL) return false;
+    if (batch->count == 0) return false;
     (void)redisAppendCommandArgv(node->link, (int)(4 + batch->count), argv, NULL);
     kw_cli_pool_node_flush(node);
     return true;
@@ -72,19 +73,14 @@ static bool batch_read(struct kw_cli_node_pool *pool, unsigned shard, const stru
 
 static bool measure_keys(struct kw_cli_node_pool *pool, const char *sample_size, uint64_t *costs) {
     struct batch *batches = kw_calloc(pool->shard_count + 1, sizeof(*batches));
-    bool *sent = kw_calloc(pool->shard_count + 1, sizeof(*sent));
     bool good = true;
     for (bool more = true; more && good;) {
         more = false;
-        for (unsigned i = 0; i < pool->shard_count; i++) {
-            sent[i] = batch_send(pool, i, &batches[i], sample_size);
-            more = more || sent[i];
-        }
+        for (unsigned i = 0; i < pool->shard_count; i++) more |= batch_send(pool, i, &batches[i], sample_size);
         for (unsigned i = 0; i < pool->shard_count; i++)
-            good = (!sent[i] || batch_read(pool, i, &batches[i], costs)) && good;
+            good &= batches[i].count == 0 || batch_read(pool, i, &batches[i], costs);
     }
     kw_free(batches);
-    kw_free(sent);
     return good;
 }
 
@@ -157,7 +153,7 @@ static const struct {
 struct weight {
     char *name;       /* owned; identifies the shard */
     const char *node; /* `name`, or its address if it is a URL */
-    const char *text; /* the weight as text; borrowed from argv */
+    const char *text; /* the weight as text; part of the allocation of `name` */
     unsigned weight;
 };
 
@@ -189,10 +185,11 @@ static bool parse_weights(const char *value) {
                 (int)len, value);
             return false;
         }
-        weight->name = kw_strndup(value, (size_t)(sign - value));
+        weight->name = kw_strndup(value, len);
+        weight->name[sign - value] = '\0';
         weight->node = kw_cli_url_resolve(weight->name, KW_CLI_SERVER_NODE);
         if (weight->node == NULL) return false;
-        weight->text = sign + 1;
+        weight->text = weight->name + (sign - value) + 1;
         request.weight_count++;
         value += len + (value[len] == ',');
     }
@@ -211,16 +208,13 @@ static const struct kw_cli_option options[] = {
 /* ---- Balancing by slot count */
 
 static int by_slots(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
-    char texts[WEIGHTS_MAX][16];
     kw_cli_migration_add_arg("REBALANCE");
     for (unsigned i = 0; i < request.weight_count; i++) {
         const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].node);
         if (primary == NULL) return KW_EXIT_FAILED;
-        (void)snprintf(texts[i], sizeof(texts[i]), "%.*s", (int)strcspn(request.weights[i].text, ","),
-                       request.weights[i].text);
         kw_cli_migration_add_arg("WEIGHT");
         kw_cli_migration_add_arg(kw_redis_map_string(primary, "id"));
-        kw_cli_migration_add_arg(texts[i]);
+        kw_cli_migration_add_arg(request.weights[i].text);
     }
     return kw_cli_migration_run(link, cli);
 }
@@ -232,6 +226,7 @@ struct plan {
     unsigned count;
     struct kw_slot_costs costs;
     struct kw_migration_op op; /* owned */
+    struct kw_args ranges;     /* owned; the slots of each transfer, which the request borrows */
 };
 
 /* Sorts the shards by their lowest slots, with those that have no slots last. */
@@ -299,52 +294,39 @@ static void shares_print(const struct plan *plan, const struct kw_cli_cluster *c
     (void)puts("");
 }
 
-/* Builds the request, which borrows from the returned array. Pass that to request_free(). */
-static struct kw_str *request_new(const struct plan *plan) {
+static void build_request(struct plan *plan) {
     KW_ASSERT(plan->op.transfer_count > 0);
-    const struct kw_migration_op *op = &plan->op;
-    struct kw_str *ranges = kw_calloc(op->transfer_count + 1, sizeof(*ranges));
+    kw_args_deinit(&plan->ranges);
     kw_cli_migration.count = 0;
     kw_cli_migration_add_arg("RESHARD");
-    for (unsigned i = 0; i < op->transfer_count; i++) {
-        kw_slot_set_print(&ranges[i], &op->transfers[i].slots);
-        const char *args[] = {"SLOTS", ranges[i].data, "FROM", op->transfers[i].from, "TO", op->transfers[i].to};
+    for (unsigned i = 0; i < plan->op.transfer_count; i++) {
+        const struct kw_migration_transfer *leg = &plan->op.transfers[i];
+        struct kw_str text = {0};
+        kw_slot_set_print(&text, &leg->slots);
+        kw_args_add_text(&plan->ranges, text.data);
+        kw_str_deinit(&text);
+        const char *args[] = {"SLOTS", plan->ranges.argv[i].data, "FROM", leg->from, "TO", leg->to};
         for (size_t w = 0; w < KW_ARRAY_LEN(args); w++) kw_cli_migration_add_arg(args[w]);
     }
-    return ranges;
-}
-
-static void request_free(struct kw_str *ranges) {
-    for (struct kw_str *range = ranges; range->data != NULL; range++) kw_str_deinit(range);
-    kw_free(ranges);
-}
-
-static int plan_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, const struct plan *plan) {
-    struct kw_str *ranges = request_new(plan);
-    int code = kw_cli_migration_run(link, cli);
-    request_free(ranges);
-    return code;
 }
 
 /* Plans the next migration, and again if it has slots to avoid. Returns false if the shards are balanced. */
 static bool plan_next(struct kw_cli_meta_link *link, struct plan *plan) {
     kw_rebalance_apply(plan->shards, plan->count, &plan->op);
-    for (bool again = true; again;) {
+    do {
         for (unsigned i = 0; i < plan->count; i++) plan->shards[i].avoided = kw_cli_migration.avoided;
         kw_migration_op_deinit(&plan->op);
         kw_rebalance_costs(&plan->op, plan->shards, plan->count, &plan->costs, costs_table[request.by].percent);
         if (plan->op.transfer_count == 0) return false;
-        struct kw_str *ranges = request_new(plan);
-        again = kw_cli_migration_avoids_more(link);
-        request_free(ranges);
-    }
+        build_request(plan);
+    } while (kw_cli_migration_avoids_more(link));
     return true;
 }
 
 static int run_migrations(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, struct plan *plan) {
     for (bool due = plan_next(link, plan);;) {
         if (!cli->json) shares_print(plan, &cli->cluster, costs_table[request.by].title);
-        int code = due ? plan_run(link, cli, plan) : kw_cli_migration_report_none(cli);
+        int code = due ? kw_cli_migration_run(link, cli) : kw_cli_migration_report_none(cli);
         if (code != KW_EXIT_OK || !plan_next(link, plan)) return code;
         if (cli->json || cli->dry_run || kw_cli_migration.no_watch) {
             kw_report_progress("Another migration must follow this one, because a shard cannot send and receive "
@@ -362,6 +344,7 @@ static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *
     if (apply_weights(plan, cli) && measure_costs(pool, request.by, &plan->costs))
         code = run_migrations(pool->meta, cli, plan);
     kw_migration_op_deinit(&plan->op);
+    kw_args_deinit(&plan->ranges);
     kw_free(plan->shards);
     kw_free(plan);
     return code;
@@ -370,9 +353,8 @@ static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *
 /* ---- Command */
 
 static int run(struct kw_cli_context *cli) {
-    bool by_count = request.by == COST_SLOTS;
     int code = KW_EXIT_FAILED;
-    if (by_count)
+    if (request.by == COST_SLOTS)
         code = by_slots(cli->meta, cli);
     else if (kw_cli_open_node_pool(cli, false))
         code = by_costs(&cli->pool, cli);
