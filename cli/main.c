@@ -148,11 +148,8 @@ static const struct kw_cli_command *command_find(const char *name) {
     }
     /* A misplaced option may have a password. Any other word stays whole, so that its login is recognized. */
     int len = (int)strcspn(name, name[0] == '-' ? "=" : "");
-    if (near != NULL)
-        kw_report_error("Unknown command '%.*s'. Did you mean '%s'?", len, name, near);
-    else
-        kw_report_error("Unknown command '%.*s'. Run `keyway-cli help` to list the commands.", len, name);
-    return NULL;
+    if (near != NULL) return KW_FAIL(NULL, "Unknown command '%.*s'. Did you mean '%s'?", len, name, near);
+    return KW_FAIL(NULL, "Unknown command '%.*s'. Run `keyway-cli help` to list the commands.", len, name);
 }
 
 static int help(const char *name) {

@@ -68,10 +68,8 @@ static void report_unknown_action(const struct kw_cli_command *root, const char 
         kw_str_printf(&list, "%s%s", list.len == 0 ? "" : action[1].name != NULL ? ", " : " or ", action->name);
         near = kw_cli_args_closer(word, near, action->name);
     }
-    if (near != NULL)
-        kw_report_error("Unknown action `%s %s`. Use %s. Did you mean `%s %s`?", name, word, list.data, name, near);
-    else
-        kw_report_error("Unknown action `%s %s`. Use %s.", name, word, list.data);
+    kw_report_error("Unknown action `%s %s`. Use %s.%s", name, word, list.data,
+                    near != NULL ? KW_CLI_TEXT(" Did you mean `%s %s`?", name, near) : "");
     kw_str_deinit(&list);
 }
 
@@ -102,13 +100,11 @@ static bool select_action(struct parser *parser, const char *word) {
     return true;
 }
 
-static void report_arg_count(const struct kw_cli_command *command) {
+static int report_arg_count(const struct kw_cli_command *command) {
     KW_ASSERT(command->synopsis != NULL || command->missing_args != NULL);
-    if (command->synopsis != NULL)
-        kw_report_error("Wrong number of arguments. Usage: `keyway-cli %s%s%s`.", kw_cli.command,
-                        command->synopsis[0] != '\0' ? " " : "", command->synopsis);
-    else
-        kw_report_error("%s", command->missing_args);
+    if (command->synopsis == NULL) return KW_FAIL(KW_EXIT_USAGE, "%s", command->missing_args);
+    return KW_FAIL(KW_EXIT_USAGE, "Wrong number of arguments. Usage: `keyway-cli %s%s%s`.", kw_cli.command,
+                   command->synopsis[0] != '\0' ? " " : "", command->synopsis);
 }
 
 /*
@@ -133,10 +129,8 @@ static bool add_arg(struct parser *parser, char *word) {
         return resolved != NULL;
     }
     if (command->extra_arg_hint != NULL)
-        kw_report_error("Unexpected argument '%s'. %s", word, command->extra_arg_hint);
-    else
-        kw_report_error("Unexpected argument '%s'. See `keyway-cli %s --help`.", word, root->name);
-    return false;
+        return kw_report_error("Unexpected argument '%s'. %s", word, command->extra_arg_hint);
+    return kw_report_error("Unexpected argument '%s'. See `keyway-cli %s --help`.", word, root->name);
 }
 
 /* Turns --host and --port into --proxy. */
@@ -180,8 +174,7 @@ static bool select_cluster(struct kw_cli_context *cli) {
 static bool parse_option(struct parser *parser, int argc, char **argv, int *at) {
     const struct kw_cli_command *command = &parser->selected;
     bool is_dry_run = kw_cli_command_makes_changes(parser->root) && kw_cli_args_find(change_options, argv[*at]) != NULL;
-    parser->has_database =
-        parser->has_database || strcmp(argv[*at], "--db") == 0 || strncmp(argv[*at], "--db=", 5) == 0;
+    parser->has_database |= strcmp(argv[*at], "--db") == 0 || strncmp(argv[*at], "--db=", 5) == 0;
     return kw_cli_args_option(is_dry_run ? change_options : command->options,
                               command->offline ? NULL : kw_cli_cluster_options, command->bit, parser->error_name, argc,
                               argv, at);
@@ -266,10 +259,7 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
         kw_report_error("The command `keyway-cli %s` has no option --dry-run.", kw_cli.command);
         return KW_EXIT_USAGE;
     }
-    if (kw_cli.arg_count < command->min_args || kw_cli.arg_count > command->max_args) {
-        report_arg_count(command);
-        return KW_EXIT_USAGE;
-    }
+    if (kw_cli.arg_count < command->min_args || kw_cli.arg_count > command->max_args) return report_arg_count(command);
     if (!command->offline && !(apply_external_urls(parser) && select_cluster(&kw_cli))) return KW_EXIT_USAGE;
     if (command->check != NULL && !run_check(command, &kw_cli)) return KW_EXIT_USAGE;
     return (command->needs & KW_CLI_LOGIN) == 0 || kw_cli_login_complete(&kw_cli.login) ? CONTINUE : KW_EXIT_USAGE;

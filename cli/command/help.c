@@ -9,11 +9,10 @@
 #include "cli/command/command.h"
 #include "cli/connect/options.h"
 #include "cli/connect/redis_node.h"
+#include "cli/lib/format.h"
 
-enum { HELP_WIDTH = 80, ACTION_COLUMN = 12, TERM_BYTES = 64 };
+enum { HELP_WIDTH = 80, ACTION_COLUMN = 12 };
 enum { OPTION_COLUMN = 27 }; /* where the help of an option starts */
-
-#define CLUSTER_NODES "the Redis nodes"
 
 /* ---- layout */
 
@@ -47,9 +46,7 @@ void kw_cli_help_row(FILE *out, const char *term, int column, const char *text) 
 }
 
 void kw_cli_help_option(FILE *out, const char *name, const char *value, const char *text) {
-    char term[TERM_BYTES];
-    (void)snprintf(term, sizeof(term), "--%s%s%s", name, value != NULL ? " " : "", value != NULL ? value : "");
-    kw_cli_help_row(out, term, OPTION_COLUMN, text);
+    kw_cli_help_row(out, KW_CLI_TEXT("--%s%s%s", name, value ? " " : "", value ? value : ""), OPTION_COLUMN, text);
 }
 
 static const char *line_next(const char *line) {
@@ -77,16 +74,10 @@ static void lines_print(FILE *out, const char *text, bool first_only) {
 
 /* ---- options and environment */
 
-static bool has_option(const struct kw_cli_option *options, unsigned action, const char *name) {
-    while (options->name != NULL && strcmp(options->name, name) != 0) options++;
-    return options->name != NULL && kw_cli_option_applies(options, action);
-}
-
 static void redis_password_print(FILE *out, const char *role) {
-    char text[TERM_BYTES];
-    (void)snprintf(text, sizeof(text), "Password for %s", role != NULL ? role : CLUSTER_NODES);
     (void)fputs("\nEnvironment:\n", out);
-    kw_cli_help_row(out, KW_CLI_PASSWORD_ENV, OPTION_COLUMN, text);
+    kw_cli_help_row(out, KW_CLI_PASSWORD_ENV, OPTION_COLUMN,
+                    KW_CLI_TEXT("Password for %s", role != NULL ? role : "the Redis nodes"));
 }
 
 static void environment_print(FILE *out) {
@@ -99,9 +90,7 @@ static void environment_print(FILE *out) {
 }
 
 static void connection_option_print(FILE *out, const struct kw_conn_option_row *option) {
-    char help[160];
-    (void)snprintf(help, sizeof(help), "%s (%s)", option->help, option->variable);
-    kw_cli_help_option(out, option->name, option->value, help);
+    kw_cli_help_option(out, option->name, option->value, KW_CLI_TEXT("%s (%s)", option->help, option->variable));
 }
 
 void kw_cli_help_connections(void) {
@@ -134,13 +123,11 @@ static void options_print(FILE *out, const struct kw_cli_command *command) {
     if (kw_cli_command_makes_changes(command))
         kw_cli_help_option(out, "dry-run", NULL, "Print the changes without making them");
     kw_cli_help_row(out, "-h, --help", OPTION_COLUMN, "Show this help");
-}
-
-static void cluster_options_print(FILE *out) {
-    const struct kw_cli_option *options = kw_cli_cluster_options;
+    if (command->offline) return;
+    const struct kw_cli_option *shared = kw_cli_cluster_options;
     (void)fputs("\nCluster options (`keyway-cli help` lists the rest, and the credentials):\n", out);
     for (size_t i = 0; i < KW_CLI_MAIN_CLUSTER_OPTIONS; i++)
-        kw_cli_help_option(out, options[i].name, options[i].value, options[i].help);
+        kw_cli_help_option(out, shared[i].name, shared[i].value, shared[i].help);
 }
 
 /* ---- pages */
@@ -195,8 +182,8 @@ void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_command 
     }
 
     options_print(out, command);
-    if (!command->offline) cluster_options_print(out);
-    if (has_option(command->options, command->bit, "username")) redis_password_print(out, page->redis_role);
+    const struct kw_cli_option *login = kw_cli_args_find(command->options, "--username");
+    if (login != NULL && kw_cli_option_applies(login, command->bit)) redis_password_print(out, page->redis_role);
     if (command->interrupted != NULL) {
         (void)fputs("\nAfter Ctrl-C:\n  ", out);
         words_print(out, command->interrupted, strlen(command->interrupted), 2);

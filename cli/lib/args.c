@@ -6,17 +6,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/duration.h"
 #include "base/error.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 
 enum { NAME_MAX_LEN = 31, NEAR_MAX = 2 };
-
-static unsigned min3(unsigned a, unsigned b, unsigned c) {
-    unsigned low = a < b ? a : b;
-    return low < c ? low : c;
-}
 
 /* Returns the Levenshtein distance between two words, or NAME_MAX_LEN if either is too long. */
 static unsigned distance(const char *a, const char *b) {
@@ -29,7 +26,7 @@ static unsigned distance(const char *a, const char *b) {
         row[0] = i;
         for (unsigned j = 1; j <= b_len; j++) {
             unsigned above = row[j];
-            row[j] = min3(above + 1, row[j - 1] + 1, diagonal + (a[i - 1] != b[j - 1]));
+            row[j] = MIN(MIN(above, row[j - 1]) + 1, diagonal + (a[i - 1] != b[j - 1]));
             diagonal = above;
         }
     }
@@ -49,12 +46,8 @@ const char *kw_cli_args_closer(const char *word, const char *best, const char *n
 
 static void report_unknown(const struct kw_cli_option *options, const struct kw_cli_option *shared, const char *command,
                            const char *word) {
-    char name[NAME_MAX_LEN + 2];
+    const char *name = word[1] == '-' ? KW_CLI_TEXT("%.*s", (int)strcspn(word + 2, "="), word + 2) : word + 1;
     const char *near = NULL;
-    if (word[1] == '-')
-        (void)snprintf(name, NAME_MAX_LEN + 1, "%.*s", (int)strcspn(word + 2, "="), word + 2);
-    else
-        (void)snprintf(name, sizeof(name), "%s", word + 1);
     for (; options->name != NULL; options++) near = kw_cli_args_closer(name, near, options->name);
     for (; shared != NULL && shared->name != NULL; shared++) near = kw_cli_args_closer(name, near, shared->name);
     int len = word[1] == '-' || near != NULL ? (int)strcspn(word, "=") : 2; /* a value may be a password */
@@ -89,13 +82,10 @@ char *kw_cli_args_value(int argc, char **argv, int *at, const char *name, const 
 static bool store_duration(const struct kw_cli_option *option, const char *text, long long bare_us, long long unit_us,
                            unsigned *out) {
     KW_ASSERT(unit_us == KW_SECOND || unit_us == KW_MILLISECOND);
-    char bare[32];
     long long value = 0;
-    const char *full = text, *unit = unit_us == KW_SECOND ? "s" : "ms";
-    if (text[strspn(text, "0123456789.")] == '\0' && strlen(text) < sizeof(bare) - 2) {
-        (void)snprintf(bare, sizeof(bare), "%.29s%s", text, bare_us == KW_SECOND ? "s" : "ms");
-        full = bare;
-    }
+    bool is_bare = text[strspn(text, "0123456789.")] == '\0';
+    const char *full = is_bare ? KW_CLI_TEXT("%s%s", text, bare_us == KW_SECOND ? "s" : "ms") : text;
+    const char *unit = unit_us == KW_SECOND ? "s" : "ms";
     int rc = kw_duration_parse(full, strlen(full), unit_us, &value);
     if (rc == 0 && value >= option->min && value <= option->max) {
         *out = (unsigned)value;
@@ -111,7 +101,6 @@ static bool store_duration(const struct kw_cli_option *option, const char *text,
 }
 
 static bool store_value(const struct kw_cli_option *option, const char *value) {
-    char name[NAME_MAX_LEN + 3];
     uint64_t number;
     long long unit_us = kw_duration_unit(option->value);
     if (option->string != NULL) *option->string = value;
@@ -120,7 +109,7 @@ static bool store_value(const struct kw_cli_option *option, const char *value) {
     } else if (option->number != NULL && unit_us != 0) {
         if (!store_duration(option, value, unit_us, unit_us, option->number)) return false;
     } else if (option->number != NULL) {
-        (void)snprintf(name, sizeof(name), "--%s", option->name);
+        const char *name = KW_CLI_TEXT("--%s", option->name);
         if (!kw_cli_args_number(name, value, option->min, option->max, &number)) return false;
         *option->number = (unsigned)number;
     }
@@ -150,14 +139,7 @@ bool kw_cli_args_option(const struct kw_cli_option *options, const struct kw_cli
 
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value) {
     KW_ASSERT(low <= high);
-    char *end;
-    errno = 0;
-    unsigned long long number = strtoull(text, &end, 10);
-    if (text[0] < '0' || text[0] > '9' || *end != '\0' || errno != 0 || number < low || number > high) {
-        kw_report_error("Invalid value '%s': %s takes a number from %" PRIu64 " to %" PRIu64 ".", text, name, low,
-                        high);
-        return false;
-    }
-    *value = number;
-    return true;
+    if (kw_arg_uint(kw_arg_of(text), high, value) && *value >= low) return true;
+    return kw_report_error("Invalid value '%s': %s takes a number from %" PRIu64 " to %" PRIu64 ".", text, name, low,
+                           high);
 }

@@ -16,6 +16,7 @@
 
 #include "base/clock.h"
 #include "base/file.h"
+#include "cli/lib/format.h"
 
 enum { DYING_MS = 5000 };
 
@@ -27,10 +28,8 @@ struct stat_fields {
 
 /* Reads /proc/PID/stat. Returns false if there is no such process. */
 static bool stat_read(pid_t pid, struct stat_fields *fields) {
-    char path[64];
     char text[1024];
-    (void)snprintf(path, sizeof(path), "/proc/%d/stat", (int)pid);
-    if (kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) <= 0) return false;
+    if (kw_file_read_text(AT_FDCWD, KW_CLI_TEXT("/proc/%d/stat", (int)pid), text, sizeof(text)) <= 0) return false;
 
     /* The name in field 2 may contain ")", so search from the end. */
     const char *at = strrchr(text, ')');
@@ -56,9 +55,8 @@ bool kw_process_alive(const struct kw_process *process) {
     if (process->pid <= 0) return false;
     uint64_t deadline_ms = kw_clock_ms() + DYING_MS;
     for (;;) {
-        int status;
         struct stat_fields fields;
-        (void)waitpid(process->pid, &status, WNOHANG); /* fails harmlessly if it is not our child */
+        (void)waitpid(process->pid, NULL, WNOHANG); /* fails harmlessly if it is not our child */
         if (!stat_read(process->pid, &fields) || fields.start != process->start) return false;
         if (fields.state != 'Z' && fields.state != 'X') return true;
         /* The main thread has exited, but the process holds its ports and files until all threads have. */
@@ -69,17 +67,17 @@ bool kw_process_alive(const struct kw_process *process) {
 
 /* A PID file outlives a process that was killed, so its number may belong to another one by now. */
 void kw_process_follow_pidfile(struct kw_process *process, const char *pidfile, const char *name, const char *cwd) {
-    char text[32], path[64];
+    char text[32];
     struct kw_process found;
     struct stat expected, actual;
     if (kw_file_read_text(AT_FDCWD, pidfile, text, sizeof(text)) <= 0) return;
     pid_t pid = (pid_t)strtol(text, NULL, 10);
     if (pid <= 0 || !kw_process_identify(&found, pid)) return;
-    (void)snprintf(path, sizeof(path), "/proc/%d/comm", (int)pid);
-    if (kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) <= 0) return;
+    if (kw_file_read_text(AT_FDCWD, KW_CLI_TEXT("/proc/%d/comm", (int)pid), text, sizeof(text)) <= 0) return;
     text[strcspn(text, "\n")] = '\0';
-    (void)snprintf(path, sizeof(path), "/proc/%d/cwd", (int)pid);
-    if (strcmp(text, name) != 0 || stat(path, &actual) != 0 || stat(cwd, &expected) != 0) return;
+    if (strcmp(text, name) != 0 || stat(KW_CLI_TEXT("/proc/%d/cwd", (int)pid), &actual) != 0 ||
+        stat(cwd, &expected) != 0)
+        return;
     if (actual.st_dev == expected.st_dev && actual.st_ino == expected.st_ino) *process = found;
 }
 
@@ -87,10 +85,8 @@ bool kw_process_signal(const struct kw_process *process, int sig) {
     if (process->pid <= 0) return false;
     int fd = pidfd_open(process->pid, 0);
     if (fd < 0 && errno != ENOSYS && errno != EPERM) return false;
-    bool sent = false;
-    if (kw_process_alive(process)) {
-        sent = (fd >= 0 ? pidfd_send_signal(fd, sig, NULL, 0) : kill(process->pid, sig)) == 0;
-    }
+    bool sent =
+        kw_process_alive(process) && (fd >= 0 ? pidfd_send_signal(fd, sig, NULL, 0) : kill(process->pid, sig)) == 0;
     if (fd >= 0) close(fd);
     return sent;
 }

@@ -9,9 +9,7 @@
 
 enum { TAIL_LINES = 10, TAIL_BYTES = 4096 };
 
-static void print_error(bool masks, const char *fmt, va_list args) KW_PRINTF(2, 0);
-
-static void print_error(bool masks, const char *fmt, va_list args) {
+KW_PRINTF(2, 0) static void print_error(bool masks, const char *fmt, va_list args) {
     struct kw_str text = {0};
     kw_str_append_text(&text, "keyway-cli: ");
     kw_str_vprintf(&text, fmt, args);

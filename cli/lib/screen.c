@@ -19,8 +19,7 @@ static volatile sig_atomic_t interrupted;
 static bool reads_keys;
 static struct termios original_mode; /* valid if `reads_keys` */
 
-static void on_signal(int sig) {
-    (void)sig;
+static void on_signal(int sig KW_UNUSED) {
     interrupted = 1;
 }
 

@@ -19,8 +19,7 @@
 static struct kw_cli_url urls[KW_CLI_SERVERS];
 
 /* Owns the results until the process exits. */
-static char **results;
-static size_t result_count;
+static struct kw_args results;
 
 const struct kw_cli_url *kw_cli_url(enum kw_cli_server server) {
     KW_ASSERT(server > KW_CLI_SERVER_NONE && server < KW_CLI_SERVERS);
@@ -118,7 +117,7 @@ const char *kw_cli_url_resolve(const char *text, enum kw_cli_server server) {
         kw_str_deinit(&out);
         return NULL;
     }
-    results = (char **)kw_realloc((void *)results, (result_count + 1) * sizeof(*results));
-    results[result_count++] = out.data;
-    return out.data;
+    kw_args_add_text(&results, out.data);
+    kw_str_deinit(&out);
+    return results.argv[results.argc - 1].data;
 }
