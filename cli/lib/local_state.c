@@ -71,25 +71,10 @@ static bool process_parse(const char *text, uint16_t *port, struct kw_process *p
     return value > 0 && value <= UINT16_MAX && process->pid >= 0;
 }
 
-/* Parses "COUNT FORMED". */
-static bool metadata_parse(const char *text, struct kw_cli_local_state *state) {
-    unsigned formed;
-    char rest;
-    if (sscanf(text, "%u %u%c", &state->meta_count, &formed, &rest) != 2) return false;
-    state->meta_formed = formed == 1;
-    return state->meta_count <= KW_CLI_LOCAL_META_MAX;
-}
-
-static bool port_parse(const char *text, uint16_t *port) {
-    unsigned value;
-    char rest;
-    if (sscanf(text, "%u%c", &value, &rest) != 1 || value == 0 || value > UINT16_MAX) return false;
-    *port = (uint16_t)value;
-    return true;
-}
-
 /* Parses a line after the first. Returns false if it is invalid. `metas` counts the "meta" lines. */
 static bool line_parse(struct kw_cli_local_state *state, char *line, char boot[BOOT_ID_LEN + 1], unsigned *metas) {
+    unsigned number = 0;
+    char rest;
     char *value = strchr(line, ' ');
     if (value == NULL) return false;
     *value++ = '\0';
@@ -100,17 +85,22 @@ static bool line_parse(struct kw_cli_local_state *state, char *line, char boot[B
     if (strcmp(line, "server") == 0) {
         return (size_t)snprintf(state->server, sizeof(state->server), "%s", value) < sizeof(state->server);
     }
-    if (strcmp(line, "layout") == 0) {
-        char rest;
-        return sscanf(value, "%u %u%c", &state->shards, &state->replicas, &rest) == 2;
-    }
+    if (strcmp(line, "layout") == 0) return sscanf(value, "%u %u%c", &state->shards, &state->replicas, &rest) == 2;
     if (strcmp(line, "formed") == 0) {
         state->formed = strcmp(value, "1") == 0;
         return true;
     }
     if (strcmp(line, "proxy") == 0) return process_parse(value, &state->proxy_port, &state->proxy);
-    if (strcmp(line, "cluster-port") == 0) return port_parse(value, &state->cluster_port);
-    if (strcmp(line, "metadata") == 0) return metadata_parse(value, state);
+    if (strcmp(line, "cluster-port") == 0) {
+        if (sscanf(value, "%u%c", &number, &rest) != 1) return false;
+        state->cluster_port = (uint16_t)number;
+        return number > 0 && number <= UINT16_MAX;
+    }
+    if (strcmp(line, "metadata") == 0) {
+        if (sscanf(value, "%u %u%c", &state->meta_count, &number, &rest) != 2) return false;
+        state->meta_formed = number == 1;
+        return state->meta_count <= KW_CLI_LOCAL_META_MAX;
+    }
     if (strcmp(line, "meta") == 0) {
         if (*metas == state->meta_count) return false;
         struct kw_cli_local_node *meta = &state->metas[(*metas)++];

@@ -113,26 +113,21 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
 }
 
 /* Nodes that were removed from the cluster count as spares. */
-static int start_spares(struct kw_cli_local_state *state, unsigned wanted, struct started *started,
-                        uint64_t deadline_ms) {
-    unsigned count = 0;
-    if (started->survey.spares >= wanted) return 0;
-    int rc = kw_cli_local_plan_spares(state, wanted - started->survey.spares);
-    if (rc == 0) rc = kw_cli_local_nodes_start(state, &count);
-    started->nodes += count;
-    return rc == 0 ? kw_cli_local_converge(state, &started->survey, deadline_ms) : rc;
+static bool start_spares(struct kw_cli_local_state *state, unsigned wanted, struct started *started,
+                         uint64_t deadline_ms) {
+    if (started->survey.spares >= wanted) return true;
+    return kw_cli_local_plan_spares(state, wanted - started->survey.spares) &&
+           kw_cli_local_nodes_start(state, &started->nodes) &&
+           kw_cli_local_converge(state, &started->survey, deadline_ms);
 }
 
 /* Starts the Redis and metadata nodes that are not running, and forms and attaches the cluster. */
-static int start_backends(struct kw_cli_local_state *state, struct started *started, uint64_t deadline_ms) {
-    int rc = kw_cli_local_nodes_start(state, &started->nodes);
-    if (rc == 0) rc = kw_cli_local_nodes_wait(state, deadline_ms);
-    if (rc == 0) rc = kw_cli_local_metas_start(state, &started->metas);
-    if (rc == 0 && !state->formed) rc = kw_cli_local_form(state, deadline_ms);
-    if (rc == 0) rc = kw_cli_local_converge(state, &started->survey, deadline_ms);
-    if (rc == 0) rc = kw_cli_local_metas_wait(state, deadline_ms);
-    if (rc == 0) rc = kw_cli_local_attach(state, &started->survey, deadline_ms);
-    return rc;
+static bool start_backends(struct kw_cli_local_state *state, struct started *started, uint64_t deadline_ms) {
+    if (!kw_cli_local_nodes_start(state, &started->nodes) || !kw_cli_local_nodes_wait(state, deadline_ms)) return false;
+    if (!kw_cli_local_metas_start(state, &started->metas)) return false;
+    if (!state->formed && !kw_cli_local_form(state, deadline_ms)) return false;
+    return kw_cli_local_converge(state, &started->survey, deadline_ms) && kw_cli_local_metas_wait(state, deadline_ms) &&
+           kw_cli_local_attach(state, &started->survey, deadline_ms);
 }
 
 /* A failure is only a warning, because the cluster works without the library. */
@@ -145,25 +140,25 @@ static void library_load(const struct kw_cli_local_state *state) {
     redisFree(proxy);
 }
 
-static int cluster_up(struct kw_cli_local_state *state) {
+static bool cluster_up(struct kw_cli_local_state *state, struct started *started) {
+    if (!request.no_module) kw_cli_local_find_module(state->module);
+    if (state->module[0] == '\0' && state->meta_count > 0)
+        return kw_report_error(
+            "The metadata service requires the Keyway module. To run the proxy alone, pass --meta 0.");
     uint64_t deadline_ms = kw_clock_ms() + request.timeout_s * 1000ULL;
-    uint64_t since_ms = 0; /* for a proxy that was already running, any registration counts */
-    struct started started = {.proxy = !kw_process_alive(&state->proxy)};
-    int rc = started.proxy ? kw_cli_local_proxy_check_port(state) : 0;
-    if (rc == 0) rc = kw_cli_local_metas_check(state); /* before starting anything */
-    if (rc == 0) rc = start_backends(state, &started, deadline_ms);
-    if (rc == 0) rc = start_spares(state, request.spares, &started, deadline_ms);
-    if (rc == 0 && started.proxy) {
-        since_ms = kw_clock_ms();
-        rc = kw_cli_local_proxy_start(state, &started.survey, request.bind);
-    }
-    if (rc == 0) rc = kw_cli_local_proxy_wait(state, &started.survey, deadline_ms);
-    if (rc == 0) rc = kw_cli_local_wait_registered(state, since_ms, deadline_ms);
-    if (rc == 0) rc = kw_cli_local_proxy_wait_cross_slot(state, deadline_ms);
-    if (rc == 0 && started.proxy) library_load(state);
-    if (rc == 0) result_print(state, &started);
-    kw_free(started.survey.views);
-    return rc;
+    started->proxy = !kw_process_alive(&state->proxy);
+    if (started->proxy && !kw_cli_local_proxy_check_port(state)) return false;
+    if (!kw_cli_local_metas_check(state)) return false; /* before starting anything */
+    if (!start_backends(state, started, deadline_ms)) return false;
+    if (!start_spares(state, request.spares, started, deadline_ms)) return false;
+    uint64_t since_ms = started->proxy ? kw_clock_ms() : 0; /* any registration of a running proxy counts */
+    if (started->proxy && !kw_cli_local_proxy_start(state, &started->survey, request.bind)) return false;
+    if (!kw_cli_local_proxy_wait(state, &started->survey, deadline_ms)) return false;
+    if (!kw_cli_local_wait_registered(state, since_ms, deadline_ms)) return false;
+    if (!kw_cli_local_proxy_wait_cross_slot(state, deadline_ms)) return false;
+    if (started->proxy) library_load(state);
+    result_print(state, started);
+    return true;
 }
 
 static int up(struct kw_cli_context *cli KW_UNUSED) {
@@ -183,27 +178,23 @@ static int up(struct kw_cli_context *cli KW_UNUSED) {
     if (user != NULL) (void)setenv(KW_CLI_USER_ENV, user, 1);
     int lock = kw_cli_local_acquire(state.dir, "write to");
     if (lock < 0) return KW_EXIT_FAILED;
-    int rc = kw_cli_local_plan(&state, &request);
-    if (rc == 0 && !request.no_module) kw_cli_local_find_module(state.module);
-    if (rc == 0 && state.module[0] == '\0' && state.meta_count > 0) {
-        kw_report_error("The metadata service requires the Keyway module. To run the proxy alone, pass --meta 0.");
-        rc = KW_EINVALID;
-    }
-    if (rc == 0) rc = cluster_up(&state);
+    struct started started = {0};
+    bool good = kw_cli_local_plan(&state, &request) && cluster_up(&state, &started);
+    kw_free(started.survey.views);
     close(lock);
-    return rc == 0 ? KW_EXIT_OK : KW_EXIT_FAILED;
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
 /* ---- down */
 
-static int data_remove(const struct kw_cli_local_state *state) {
+static bool data_remove(const struct kw_cli_local_state *state) {
     static const char *const files[] = {"proxy.conf", "proxy.log", "proxy.pid", KW_CLI_LOCAL_SECRET};
     for (size_t i = 0; i < KW_ARRAY_LEN(files); i++) {
-        if (unlink(kw_cli_local_path(state, files[i])) != 0 && errno != ENOENT) return KW_EIO;
+        if (unlink(kw_cli_local_path(state, files[i])) != 0 && errno != ENOENT) return false;
     }
-    if (kw_cli_local_nodes_remove(state) != 0 || kw_cli_local_state_remove(state) != 0) return KW_EIO;
+    if (!kw_cli_local_nodes_remove(state) || kw_cli_local_state_remove(state) != 0) return false;
     (void)rmdir(state->dir); /* fails if the directory contains other files */
-    return 0;
+    return true;
 }
 
 static int down(struct kw_cli_context *cli KW_UNUSED) {
@@ -225,16 +216,16 @@ static int down(struct kw_cli_context *cli KW_UNUSED) {
     if (rc == KW_EUNKNOWN)
         kw_report_error("Cannot read the state file in %s: the file is corrupt or was not written by keyway-cli.",
                         state.dir);
-    if (rc == 0) rc = kw_cli_local_stop_all(&state);
-    if (rc == 0 && request.wipe) {
-        rc = data_remove(&state);
-        if (rc == 0)
+    bool good = rc == 0 && kw_cli_local_stop_all(&state);
+    if (good && request.wipe) {
+        good = data_remove(&state);
+        if (good)
             (void)printf("Deleted the cluster's data.\n");
         else
             kw_report_error("Cannot delete the data in %s: %s.", state.dir, strerror(errno));
     }
     close(lock);
-    return rc == 0 ? KW_EXIT_OK : KW_EXIT_FAILED;
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
 /* ---- Command line */

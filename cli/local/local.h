@@ -1,6 +1,6 @@
 /*
- * `keyway-cli local`: runs Redis nodes, metadata nodes and a proxy on this host, in one directory. Functions return 0,
- * or an error code after reporting it on standard error, unless noted otherwise. Main thread.
+ * `keyway-cli local`: runs Redis nodes, metadata nodes and a proxy on this host, in one directory. Functions return
+ * false after reporting an error on standard error, unless noted otherwise. Main thread.
  */
 #pragma once
 
@@ -43,10 +43,10 @@ int kw_cli_local_status(const char *dir, bool json);
 /* ---- plan.c */
 
 /* Loads the directory's state and validates the options against it, or creates a new state. */
-int kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_local_options *options);
+bool kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_local_options *options);
 
 /* Chooses ports for `count` more Redis nodes, and saves the state. */
-int kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count);
+bool kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count);
 
 /* Returns true if 127.0.0.1:port can be bound. Another process may still take it before the caller does. */
 bool kw_port_is_free(uint16_t port);
@@ -90,64 +90,56 @@ struct kw_cli_local_survey {
 /* Queries the running nodes. Replaces `survey`, which must be zeroed or have an earlier result. */
 void kw_cli_local_survey_read(struct kw_cli_local_survey *survey, const struct kw_cli_local_state *state);
 
-/* Starts every node that is not running, and records each in the state file first. Sets *started to their number. */
-int kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started);
+/* Starts every node that is not running, and records each in the state file first. Adds their number to *started. */
+bool kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started);
 
-/* Waits until every node has loaded its data. Returns 0, KW_ETIMEOUT, or KW_ECLOSED if a node exited. */
-int kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms);
-
-/* Returns the number of running nodes. */
-unsigned kw_cli_local_nodes_alive(const struct kw_cli_local_state *state);
+/* Waits until every node has loaded its data. */
+bool kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms);
 
 /* Forms a cluster from the nodes, then sets and saves state->formed. Safe to repeat after an interruption. */
-int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms);
+bool kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms);
 
-/* Waits until every node is settled, and stores the last survey. Returns 0, KW_ETIMEOUT or KW_ECLOSED. */
-int kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
-                          uint64_t deadline_ms);
+/* Waits until every node is settled, and stores the last survey. */
+bool kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
+                           uint64_t deadline_ms);
 
 /* ---- meta.c. These do nothing if there are no metadata nodes. */
 
 /* Checks that keyway-meta exists, its ports are free, and a majority of the nodes still have their data. */
-int kw_cli_local_metas_check(const struct kw_cli_local_state *state);
+bool kw_cli_local_metas_check(const struct kw_cli_local_state *state);
 
 /* Like kw_cli_local_nodes_start, for the metadata nodes. Generates their secret on the first start. */
-int kw_cli_local_metas_start(struct kw_cli_local_state *state, unsigned *started);
+bool kw_cli_local_metas_start(struct kw_cli_local_state *state, unsigned *started);
 
 /* Waits until all metadata nodes follow a leader, then sets and saves state->meta_formed. */
-int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_ms);
-
-unsigned kw_cli_local_metas_alive(const struct kw_cli_local_state *state);
-
-/* Calls kw_cli_meta_view_read for a port on this host. */
-void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, const char *secret);
+bool kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_ms);
 
 /* Attaches the converged cluster, unless one is attached. The service then tracks its changes. */
-int kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
-                        uint64_t deadline_ms);
+bool kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                         uint64_t deadline_ms);
 
 /* Waits until the proxy has contacted the metadata service at or after `since_ms` (kw_clock_ms), and then for the
  * in-sync sets. */
-int kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_t since_ms, uint64_t deadline_ms);
+bool kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_t since_ms, uint64_t deadline_ms);
 
 /* ---- proxy.c */
 
-/* Checks that the proxy's port is free. Returns 0 or KW_ELIMIT. */
-int kw_cli_local_proxy_check_port(const struct kw_cli_local_state *state);
+/* Checks that the proxy's port is free. */
+bool kw_cli_local_proxy_check_port(const struct kw_cli_local_state *state);
 
 /* Records the proxy in the state file and starts it. `bind` is as in struct kw_cli_local_options. */
-int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
-                             const char *bind);
+bool kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                              const char *bind);
 
 /* Connects to a local port, and logs in with KEYWAY_REQUIREPASS, which the proxy inherits. Reports no errors. */
 redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms);
 
 /* Waits until a read and a write through the proxy reach every primary. Creates no keys. */
-int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
-                            uint64_t deadline_ms);
+bool kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                             uint64_t deadline_ms);
 
-/* Waits until the proxy accepts cross-slot writes. Returns 0 at once if this cluster is not set up for them. */
-int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms);
+/* Waits until the proxy accepts cross-slot writes. Returns at once if this cluster is not set up for them. */
+bool kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms);
 
 /* ---- run.c */
 
@@ -157,8 +149,8 @@ int kw_cli_local_load(struct kw_cli_local_state *state);
 /* Like kw_cli_local_lock, but reports errors. `verb` completes "Cannot ... DIR". */
 int kw_cli_local_acquire(const char *dir, const char *verb);
 
-/* Finds a Keyway program in the same directory as keyway-cli. Returns 0 or KW_EUNKNOWN. */
-int kw_cli_local_program(const char *name, char path[PATH_MAX]);
+/* Finds a Keyway program in the same directory as keyway-cli. */
+bool kw_cli_local_program(const char *name, char path[PATH_MAX]);
 
 /* Finds keyway.so next to this program or in the installed library directory. Otherwise, warns and clears `path`. */
 void kw_cli_local_find_module(char path[PATH_MAX]);
@@ -167,17 +159,20 @@ void kw_cli_local_find_module(char path[PATH_MAX]);
  * Starts argv[0] in `cwd`. Before exec, stores it in `process` and saves `state`. The child has its own session, reads
  * /dev/null, appends its output to the file `log` in `cwd`, and inherits no other descriptors.
  */
-int kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *process, char *const argv[], const char *cwd,
-                     const char *log);
+bool kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *process, char *const argv[], const char *cwd,
+                      const char *log);
 
-/* Atomically writes a file with mode 0600. Returns 0 or KW_EIO. */
-int kw_cli_local_private_write(const char *path, const char *text, size_t len);
+/* Returns how many of the nodes are running. */
+unsigned kw_cli_local_alive(const struct kw_cli_local_node *nodes, unsigned count);
 
-/* Checks that both ports of `what`, such as "Redis node", are free. Returns 0 or KW_ELIMIT. */
-int kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what);
+/* Atomically writes a file with mode 0600. */
+bool kw_cli_local_private_write(const char *path, const char *text, size_t len);
 
-/* Deletes the directories of the Redis and metadata nodes. Returns 0, or KW_EIO with errno set, unreported. */
-int kw_cli_local_nodes_remove(const struct kw_cli_local_state *state);
+/* Checks that both ports of `what`, such as "Redis node", are free. */
+bool kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what);
+
+/* Deletes the directories of the Redis and metadata nodes. A failure sets errno, and is not reported. */
+bool kw_cli_local_nodes_remove(const struct kw_cli_local_state *state);
 
 /* Stops all processes with SIGTERM, then SIGKILL. Saves the state, and prints how many there were. */
-int kw_cli_local_stop_all(struct kw_cli_local_state *state);
+bool kw_cli_local_stop_all(struct kw_cli_local_state *state);

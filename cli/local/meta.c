@@ -20,6 +20,7 @@
 #include "base/random.h"
 #include "base/str.h"
 #include "cli/connect/target.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 #include "cli/manage/attach.h"
@@ -32,15 +33,15 @@
 enum { SECRET_BYTES = 32, POLL_MS = 50, REMOVED_EXIT_MS = 5000, CALL_MS = 4000, WHY_SIZE = 160 };
 
 /* Generates the secret unless it exists. */
-static int ensure_secret(const struct kw_cli_local_state *state) {
+static bool ensure_secret(const struct kw_cli_local_state *state) {
     char text[2 * SECRET_BYTES + 2];
     const char *path = kw_cli_local_path(state, KW_CLI_LOCAL_SECRET);
-    if (access(path, F_OK) == 0) return 0;
-    if (kw_cli_local_metas_alive(state) > 0) {
+    if (access(path, F_OK) == 0) return true;
+    if (kw_cli_local_alive(state->metas, state->meta_count) > 0) {
         kw_report_error("The secret file %s is missing, but the metadata nodes are still using that secret. To "
                         "generate a new one, run `keyway-cli local down`, then `keyway-cli local up`.",
                         path);
-        return KW_EIO;
+        return false;
     }
     kw_random_hex(text, sizeof(text) - 1);
     text[sizeof(text) - 2] = '\n';
@@ -60,11 +61,10 @@ static bool has_lost_data(const struct kw_cli_local_state *state, unsigned index
     return empty;
 }
 
-static int conf_write(const struct kw_cli_local_state *state, unsigned index) {
+static bool conf_write(const struct kw_cli_local_state *state, unsigned index) {
     char secret[KW_CLI_SECRET_MAX];
     struct kw_str text = {0};
-    int rc = kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
-    if (rc != 0) return rc;
+    if (kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret) != 0) return false;
     kw_str_printf(&text, "# Written by keyway-cli at each start.\nid %u\nbind 127.0.0.1\nport %u\nraft-port %u\n",
                   index + 1, (unsigned)state->metas[index].port,
                   (unsigned)state->metas[index].port + KW_PORT_RAFT_OFFSET);
@@ -74,22 +74,21 @@ static int conf_write(const struct kw_cli_local_state *state, unsigned index) {
     }
     kw_str_printf(&text, "\ndir data\nmeta-secret %s\nlogfile " LOG "\npidfile meta.pid\n", secret);
     explicit_bzero(secret, sizeof(secret));
-    rc = kw_cli_local_private_write(kw_cli_local_meta_path(state, index, "meta.conf"), text.data, text.len);
+    bool good = kw_cli_local_private_write(kw_cli_local_meta_path(state, index, "meta.conf"), text.data, text.len);
     kw_str_deinit(&text);
-    return rc;
+    return good;
 }
 
-static int meta_start(struct kw_cli_local_state *state, unsigned index, char *program) {
+static bool meta_start(struct kw_cli_local_state *state, unsigned index, char *program) {
     char dir[PATH_MAX + 256];
     char *argv[] = {program, "meta.conf", NULL};
     (void)snprintf(dir, sizeof(dir), "%s", kw_cli_local_meta_path(state, index, ""));
     if ((mkdir(dir, 0700) != 0 && errno != EEXIST) ||
         (mkdir(kw_cli_local_meta_path(state, index, "data"), 0700) != 0 && errno != EEXIST)) {
         kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
-        return KW_EIO;
+        return false;
     }
-    int rc = conf_write(state, index);
-    return rc == 0 ? kw_cli_local_run(state, &state->metas[index].process, argv, dir, LOG) : rc;
+    return conf_write(state, index) && kw_cli_local_run(state, &state->metas[index].process, argv, dir, LOG);
 }
 
 /* Returns true if the node is not running and has not lost its data. */
@@ -97,8 +96,8 @@ static bool should_start(const struct kw_cli_local_state *state, unsigned index)
     return !kw_process_alive(&state->metas[index].process) && !has_lost_data(state, index);
 }
 
-/* Warns of nodes that have lost their data. Returns KW_EIO if the others are not a majority. */
-static int check_lost_data(const struct kw_cli_local_state *state) {
+/* Warns of nodes that have lost their data. Fails if the others are not a majority. */
+static bool check_lost_data(const struct kw_cli_local_state *state) {
     unsigned lost = 0;
     for (unsigned i = 0; i < state->meta_count; i++) {
         if (!has_lost_data(state, i)) continue;
@@ -107,51 +106,36 @@ static int check_lost_data(const struct kw_cli_local_state *state) {
                         i + 1, kw_cli_local_meta_path(state, i, "data"));
         lost++;
     }
-    if (lost == 0 || state->meta_count - lost > state->meta_count / 2) return 0;
+    if (lost == 0 || state->meta_count - lost > state->meta_count / 2) return true;
     kw_report_error(
         "Cannot start the metadata service: only %u of %u metadata nodes have their data, which is not a majority. "
         "Restore the data directories, or delete the cluster with `keyway-cli local down --wipe`.",
         state->meta_count - lost, state->meta_count);
-    return KW_EIO;
+    return false;
 }
 
-int kw_cli_local_metas_check(const struct kw_cli_local_state *state) {
+bool kw_cli_local_metas_check(const struct kw_cli_local_state *state) {
     char program[PATH_MAX];
-    if (kw_cli_local_metas_alive(state) == state->meta_count) return 0;
-    int rc = kw_cli_local_program(PROGRAM, program);
-    if (rc == 0) rc = check_lost_data(state);
-    for (unsigned i = 0; rc == 0 && i < state->meta_count; i++) {
+    if (kw_cli_local_alive(state->metas, state->meta_count) == state->meta_count) return true;
+    bool good = kw_cli_local_program(PROGRAM, program) && check_lost_data(state);
+    for (unsigned i = 0; good && i < state->meta_count; i++) {
         uint16_t port = state->metas[i].port;
         if (!should_start(state, i)) continue;
-        rc = kw_cli_local_ports_check(port, (uint16_t)(port + KW_PORT_RAFT_OFFSET), "metadata node");
+        good = kw_cli_local_ports_check(port, (uint16_t)(port + KW_PORT_RAFT_OFFSET), "metadata node");
     }
-    return rc;
+    return good;
 }
 
-int kw_cli_local_metas_start(struct kw_cli_local_state *state, unsigned *started) {
+bool kw_cli_local_metas_start(struct kw_cli_local_state *state, unsigned *started) {
     char program[PATH_MAX];
-    *started = 0;
-    if (kw_cli_local_metas_alive(state) == state->meta_count) return 0;
-    int rc = kw_cli_local_program(PROGRAM, program);
-    if (rc == 0) rc = ensure_secret(state);
-    for (unsigned i = 0; rc == 0 && i < state->meta_count; i++) {
+    if (kw_cli_local_alive(state->metas, state->meta_count) == state->meta_count) return true;
+    if (!kw_cli_local_program(PROGRAM, program) || !ensure_secret(state)) return false;
+    for (unsigned i = 0; i < state->meta_count; i++) {
         if (!should_start(state, i)) continue;
-        rc = meta_start(state, i, program);
-        *started += rc == 0;
+        if (!meta_start(state, i, program)) return false;
+        (*started)++;
     }
-    return rc;
-}
-
-unsigned kw_cli_local_metas_alive(const struct kw_cli_local_state *state) {
-    unsigned alive = 0;
-    for (unsigned i = 0; i < state->meta_count; i++) alive += kw_process_alive(&state->metas[i].process);
-    return alive;
-}
-
-void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, const char *secret) {
-    char address[32];
-    (void)snprintf(address, sizeof(address), "127.0.0.1:%u", (unsigned)port);
-    kw_cli_meta_view_read(view, address, secret);
+    return true;
 }
 
 /* What the metadata nodes have reported. Bit N of a mask stands for ID N. */
@@ -177,7 +161,7 @@ static void poll_nodes(const struct kw_cli_local_state *state, const char *secre
             poll->exited |= bit_of(i);
             continue;
         }
-        kw_cli_local_meta_view_read(&view, state->metas[i].port, secret);
+        kw_cli_meta_view_read(&view, KW_CLI_TEXT("127.0.0.1:%u", state->metas[i].port), secret);
         poll->leads = poll->leads || strcmp(view.role, "leader") == 0;
         poll->responded = poll->responded || view.reachable;
         if (view.members != 0) poll->members &= view.members;
@@ -190,21 +174,20 @@ static void poll_nodes(const struct kw_cli_local_state *state, const char *secre
     }
 }
 
-static int report_failure(const struct kw_cli_local_state *state, unsigned index, const char *why, int code) {
+static bool report_failure(const struct kw_cli_local_state *state, unsigned index, const char *why) {
     kw_report_error("Metadata node %u (port %u) %s", index + 1, (unsigned)state->metas[index].port, why);
     kw_report_log_tail(kw_cli_local_meta_path(state, index, LOG));
-    return code;
+    return false;
 }
 
 /* Reports the nodes that have exited, for example because they were removed from the service or their data is corrupt.
  */
-static int report_exits(const struct kw_cli_local_state *state, unsigned exited, int code) {
+static bool report_exits(const struct kw_cli_local_state *state, unsigned exited, const char *why) {
     for (unsigned i = 0; i < state->meta_count; i++) {
         if ((exited & bit_of(i)) == 0 || has_lost_data(state, i)) continue; /* that was reported before the start */
-        (void)report_failure(
-            state, i, code != 0 ? "exited." : "exited. The remaining metadata nodes still have a majority.", code);
+        (void)report_failure(state, i, why);
     }
-    return code;
+    return false;
 }
 
 /* Returns true if waiting cannot help. Only a running node can tell whether those that exited are still members. */
@@ -214,20 +197,17 @@ static bool is_hopeless(const struct kw_cli_local_state *state, const struct pol
     return running == 0 || (poll->responded && running <= __builtin_popcountll(poll->members) / 2);
 }
 
-int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_ms) {
+bool kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_ms) {
     char secret[KW_CLI_SECRET_MAX];
     struct poll poll;
-    if (state->meta_count == 0) return 0;
-    int rc = kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
-    if (rc != 0) return rc;
+    if (state->meta_count == 0) return true;
+    if (kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret) != 0) return false;
     for (;; kw_process_pause_ms(POLL_MS)) {
         poll_nodes(state, secret, &poll);
-        if (is_hopeless(state, &poll)) return report_exits(state, poll.exited, KW_ECLOSED);
+        if (is_hopeless(state, &poll)) return report_exits(state, poll.exited, "exited.");
         if (poll.leads && (poll.members & ~(uint64_t)(poll.ready | poll.exited)) == 0) break;
         if (kw_clock_ms() < deadline_ms) continue;
-        char text[WHY_SIZE + 48];
-        (void)snprintf(text, sizeof(text), "did not become ready in time: %s", poll.why);
-        return report_failure(state, poll.waiting, text, KW_ETIMEOUT);
+        return report_failure(state, poll.waiting, KW_CLI_TEXT("did not become ready in time: %s", poll.why));
     }
     /* A removed node exits as soon as it finds that out. */
     for (unsigned i = 0; i < state->meta_count; i++) {
@@ -235,22 +215,22 @@ int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_
             kw_process_wait_gone(&state->metas[i].process, kw_clock_ms() + REMOVED_EXIT_MS))
             poll.exited |= bit_of(i);
     }
-    (void)report_exits(state, poll.exited, 0);
-    if (state->meta_formed) return 0;
+    (void)report_exits(state, poll.exited, "exited. The remaining metadata nodes still have a majority.");
+    if (state->meta_formed) return true;
     state->meta_formed = true;
-    return kw_cli_local_state_save(state);
+    return kw_cli_local_state_save(state) == 0;
 }
 
 /* ---- The attached cluster */
 
-int kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
-                        uint64_t deadline_ms) {
+bool kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                         uint64_t deadline_ms) {
     KW_ASSERT(state->formed && survey->source < state->node_count);
-    if (state->meta_count == 0) return 0;
+    if (state->meta_count == 0) return true;
     uint64_t now_ms = kw_clock_ms();
     unsigned limit_ms = deadline_ms > now_ms + CALL_MS ? (unsigned)(deadline_ms - now_ms) : CALL_MS;
     struct kw_cli_meta_link *link = kw_cli_meta_open(&(struct kw_cli_target_options){.dir = state->dir}, limit_ms);
-    if (link == NULL) return KW_EINVALID;
+    if (link == NULL) return false;
     struct kw_seed source = {"127.0.0.1", state->nodes[survey->source].port};
     struct kw_cli_login login = kw_cli_node_settings_login();
     struct kw_cli_node_list nodes = {&source, 1, &login};
@@ -258,14 +238,13 @@ int kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_
     bool good = status != NULL && (kw_redis_map_int(status, "attached", 0) != 0 ||
                                    kw_cli_attach(link, &nodes, KW_CLI_ATTACH_NEW | KW_CLI_ATTACH_QUIET) == KW_EXIT_OK);
     kw_cli_meta_close(link);
-    return good ? 0 : KW_EPROTOCOL;
+    return good;
 }
 
 /* Returns NULL if a proxy on our port has contacted the service since `since_ms`, or else what is missing. */
 static const char *check_registration(const struct kw_cli_local_state *state, struct kw_cli_meta_link *link,
                                       uint64_t since_ms) {
-    char port[8];
-    (void)snprintf(port, sizeof(port), ":%u", (unsigned)state->proxy_port);
+    const char *port = KW_CLI_TEXT(":%u", (unsigned)state->proxy_port);
     const redisReply *proxies = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROXIES", NULL);
     uint64_t age_ms = kw_clock_ms() - since_ms;
     const char *why = proxies == NULL ? link->error : "the proxy has not registered";
@@ -277,18 +256,18 @@ static const char *check_registration(const struct kw_cli_local_state *state, st
     return why;
 }
 
-int kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_t since_ms, uint64_t deadline_ms) {
+bool kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_t since_ms, uint64_t deadline_ms) {
     const char *why;
-    if (state->meta_count == 0) return 0;
+    if (state->meta_count == 0) return true;
     struct kw_cli_meta_link *link = kw_cli_meta_open(&(struct kw_cli_target_options){.dir = state->dir}, CALL_MS);
-    if (link == NULL) return KW_EINVALID;
+    if (link == NULL) return false;
     while ((why = check_registration(state, link, since_ms)) != NULL && kw_clock_ms() < deadline_ms)
         kw_process_pause_ms(POLL_MS);
-    int rc = why == NULL ? 0 : KW_ETIMEOUT;
-    if (why == NULL)
+    bool registered = why == NULL;
+    if (registered)
         (void)kw_cli_cluster_wait_in_sync(link, NULL);
     else
         kw_report_error("Timed out waiting for the proxy to register with the metadata service: %s", why);
     kw_cli_meta_close(link);
-    return rc;
+    return registered;
 }

@@ -28,16 +28,16 @@ enum { POLL_MS = 50, VIEW_TIMEOUT_MS = 1000, FORM_TIMEOUT_MS = 10000 };
 
 /* ---- Starting */
 
-static int conf_write(const struct kw_cli_local_state *state, unsigned index, unsigned version) {
+static bool conf_write(const struct kw_cli_local_state *state, unsigned index, unsigned version) {
     struct kw_cli_node_settings node = {.bind = "127.0.0.1", .port = state->nodes[index].port, .version = version};
     struct kw_str text = {0};
     if (state->module[0] != '\0') node.module = state->module;
     kw_str_append_text(&text, "# Written by keyway-cli at each start.\n");
     kw_cli_node_settings_format(&text, &node);
     kw_str_printf(&text, "cluster-port %u\ndir .\nlogfile node.log\n", node.port + KW_PORT_BUS_OFFSET);
-    int rc = kw_cli_local_private_write(kw_cli_local_node_path(state, index, "node.conf"), text.data, text.len);
+    bool good = kw_cli_local_private_write(kw_cli_local_node_path(state, index, "node.conf"), text.data, text.len);
     kw_str_deinit(&text);
-    return rc;
+    return good;
 }
 
 /* Returns the shard ID in a line of nodes.conf, or NULL if it has none. */
@@ -71,52 +71,43 @@ static bool shard_ids_align(char *table) {
  * For some seconds after nodes have met, they can list a replica and its primary under different shard IDs. Valkey
  * 8.1.1 saves such a table, but cannot load it. A file that cannot be read is left for the server to report.
  */
-static int node_table_repair(const char *path) {
+static bool node_table_repair(const char *path) {
     struct stat info;
-    if (stat(path, &info) != 0) return 0;
+    if (stat(path, &info) != 0) return true;
     char *table = kw_calloc((size_t)info.st_size + 1, 1);
     ssize_t len = kw_file_read_text(AT_FDCWD, path, table, (size_t)info.st_size + 1);
-    int rc = len > 0 && shard_ids_align(table) ? kw_cli_local_private_write(path, table, (size_t)len) : 0;
+    bool good = len <= 0 || !shard_ids_align(table) || kw_cli_local_private_write(path, table, (size_t)len);
     kw_free(table);
-    return rc;
+    return good;
 }
 
-static int node_start(struct kw_cli_local_state *state, unsigned index, unsigned version) {
+static bool node_start(struct kw_cli_local_state *state, unsigned index, unsigned version) {
     const char *dir = kw_cli_local_node_path(state, index, "");
     if (mkdir(dir, 0755) != 0 && errno != EEXIST) {
         kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
-        return KW_EIO;
+        return false;
     }
-    if (conf_write(state, index, version) != 0) return KW_EIO;
-    if (node_table_repair(kw_cli_local_node_path(state, index, "nodes.conf")) != 0) return KW_EIO;
+    if (!conf_write(state, index, version)) return false;
+    if (!node_table_repair(kw_cli_local_node_path(state, index, "nodes.conf"))) return false;
 
     char *argv[] = {state->server, "node.conf", NULL};
     return kw_cli_local_run(state, &state->nodes[index].process, argv, kw_cli_local_node_path(state, index, ""),
                             "node.log");
 }
 
-int kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started) {
-    *started = 0;
+bool kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started) {
     for (unsigned i = 0; i < state->node_count; i++) {
         if (kw_process_alive(&state->nodes[i].process)) continue;
         uint16_t port = state->nodes[i].port;
-        int rc = kw_cli_local_ports_check(port, (uint16_t)(port + KW_PORT_BUS_OFFSET), "Redis node");
-        if (rc != 0) return rc;
+        if (!kw_cli_local_ports_check(port, (uint16_t)(port + KW_PORT_BUS_OFFSET), "Redis node")) return false;
     }
     unsigned version = kw_cli_node_settings_version(state->server); /* a broken server fails below, with its log */
     for (unsigned i = 0; i < state->node_count; i++) {
         if (kw_process_alive(&state->nodes[i].process)) continue;
-        int rc = node_start(state, i, version);
-        if (rc != 0) return rc;
+        if (!node_start(state, i, version)) return false;
         (*started)++;
     }
-    return 0;
-}
-
-unsigned kw_cli_local_nodes_alive(const struct kw_cli_local_state *state) {
-    unsigned alive = 0;
-    for (unsigned i = 0; i < state->node_count; i++) alive += kw_process_alive(&state->nodes[i].process);
-    return alive;
+    return true;
 }
 
 /* ---- Views */
@@ -205,39 +196,37 @@ void kw_cli_local_survey_read(struct kw_cli_local_survey *survey, const struct k
 
 /* ---- Waiting and forming */
 
-/* `problem` completes a sentence about the node, and is followed by `error` unless that is "". Returns `code`. */
-static int report_node(const struct kw_cli_local_state *state, unsigned index, const char *problem, const char *error,
-                       int code) {
+/* `problem` completes a sentence about the node, and is followed by `error` unless that is "". Returns false. */
+static bool report_node(const struct kw_cli_local_state *state, unsigned index, const char *problem,
+                        const char *error) {
     kw_report_error("The Redis node on port %u %s%s%s", (unsigned)state->nodes[index].port, problem,
                     error[0] != '\0' ? ": " : ".", error);
     kw_report_log_tail(kw_cli_local_node_path(state, index, "node.log"));
-    return code;
+    return false;
 }
 
-static int check_alive(const struct kw_cli_local_state *state, unsigned index) {
-    return kw_process_alive(&state->nodes[index].process) ? 0 : report_node(state, index, "exited", "", KW_ECLOSED);
+static bool check_alive(const struct kw_cli_local_state *state, unsigned index) {
+    return kw_process_alive(&state->nodes[index].process) || report_node(state, index, "exited", "");
 }
 
-int kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
+bool kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     for (unsigned i = 0; i < state->node_count;) {
         struct kw_cli_local_view view;
         view_read(&view, state->nodes[i].port, NULL);
-        if (check_alive(state, i) != 0) return KW_ECLOSED;
+        if (!check_alive(state, i)) return false;
         if (view.reachable && !view.loading)
             i++;
         else if (kw_clock_ms() < deadline_ms)
             kw_process_pause_ms(POLL_MS);
         else if (view.loading)
-            return report_node(state, i, "is still loading its data. Pass a larger --timeout to wait longer", "",
-                               KW_ETIMEOUT);
+            return report_node(state, i, "is still loading its data. Pass a larger --timeout to wait longer", "");
         else
-            return report_node(state, i, view.error[0] != '\0' ? "returned an error" : "is unreachable", view.error,
-                               KW_ETIMEOUT);
+            return report_node(state, i, view.error[0] != '\0' ? "returned an error" : "is unreachable", view.error);
     }
-    return 0;
+    return true;
 }
 
-int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
+bool kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
     KW_ASSERT(!state->formed);
     struct kw_seed *seeds = kw_calloc(state->node_count, sizeof(*seeds));
     struct kw_cli_login login = kw_cli_node_settings_login();
@@ -245,23 +234,22 @@ int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
     for (unsigned i = 0; i < state->node_count; i++) seeds[i] = (struct kw_seed){"127.0.0.1", state->nodes[i].port};
     state->formed = kw_cli_form_cluster(&nodes, state->shards, FORM_TIMEOUT_MS, deadline_ms);
     kw_free(seeds);
-    if (state->formed) return kw_cli_local_state_save(state);
+    if (state->formed) return kw_cli_local_state_save(state) == 0;
     for (unsigned i = 0; i < state->node_count; i++) (void)check_alive(state, i);
-    return KW_EPROTOCOL;
+    return false;
 }
 
-int kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
-                          uint64_t deadline_ms) {
+bool kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
+                           uint64_t deadline_ms) {
     KW_ASSERT(state->formed);
     for (;; kw_process_pause_ms(POLL_MS)) {
         unsigned index = 0;
         kw_cli_local_survey_read(survey, state);
         while (index < survey->count && kw_cli_local_view_settled(&survey->views[index])) index++;
-        if (index == survey->count && survey->knows_replicas) return 0;
+        if (index == survey->count && survey->knows_replicas) return true;
         if (index == survey->count) index = survey->source;
-        if (check_alive(state, index) != 0) return KW_ECLOSED;
+        if (!check_alive(state, index)) return false;
         if (kw_clock_ms() >= deadline_ms)
-            return report_node(state, index, "did not report a healthy cluster in time", survey->views[index].error,
-                               KW_ETIMEOUT);
+            return report_node(state, index, "did not report a healthy cluster in time", survey->views[index].error);
     }
 }

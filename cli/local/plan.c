@@ -43,27 +43,27 @@ static bool program_absolute(const char *path, char out[PATH_MAX]) {
 
 /*
  * Finds the server in PATH, as a shell would. Keeps a symlink, because Debian's redis-server links to a multi-call
- * binary. Returns 0, or KW_EUNKNOWN after reporting it.
+ * binary.
  */
-static int server_find(const char *name, char out[PATH_MAX]) {
+static bool server_find(const char *name, char out[PATH_MAX]) {
     if (strchr(name, '/') != NULL) {
-        if (program_usable(name) && program_absolute(name, out)) return 0;
+        if (program_usable(name) && program_absolute(name, out)) return true;
         kw_report_error("'%s' is not an executable file. Check the value of --server.", name);
-        return KW_EUNKNOWN;
+        return false;
     }
     const char *path = getenv("PATH");
     for (const char *at = path; at != NULL && *at != '\0';) {
         size_t len = strcspn(at, ":");
         if (len > 0 && at[0] == '/' && (size_t)snprintf(out, PATH_MAX, "%.*s/%s", (int)len, at, name) < PATH_MAX &&
             program_usable(out)) {
-            return 0;
+            return true;
         }
         at += len + (at[len] == ':');
     }
     kw_report_error(
         "Cannot find '%s' in PATH. Install it with `apt install %s`, or choose another server with --server.", name,
         name);
-    return KW_EUNKNOWN;
+    return false;
 }
 
 /* ---- Ports */
@@ -111,8 +111,8 @@ static bool is_reserved(const struct kw_cli_local_state *state, uint16_t port) {
 }
 
 /* Gives ports to `count` nodes of the state. Raft ports have the same offset as bus ports, so one search suits both. */
-static int ports_assign(const struct kw_cli_local_state *state, struct kw_cli_local_node *nodes, unsigned count,
-                        const char *what) {
+static bool ports_assign(const struct kw_cli_local_state *state, struct kw_cli_local_node *nodes, unsigned count,
+                         const char *what) {
     /* Each directory consistently starts the search at its own port. */
     unsigned first = (unsigned)(kw_fnv1a_text(KW_FNV1A_INIT, state->dir) % NODE_PORT_COUNT), taken = 0;
     memset(nodes, 0, count * sizeof(*nodes));
@@ -122,38 +122,31 @@ static int ports_assign(const struct kw_cli_local_state *state, struct kw_cli_lo
         if (port == state->proxy_port || bus == state->proxy_port || is_reserved(state, port)) continue;
         if (kw_port_is_free(port) && kw_port_is_free(bus)) nodes[taken++].port = port;
     }
-    if (taken == count) return 0;
+    if (taken == count) return true;
     kw_report_error("Cannot find enough free ports for the %s (%u needed).", what, count);
-    return KW_ELIMIT;
+    return false;
 }
 
-static int meta_ports_choose(struct kw_cli_local_state *state) {
-    if (state->meta_count == 0 || meta_ports_default(state)) return 0;
+static bool meta_ports_choose(struct kw_cli_local_state *state) {
+    if (state->meta_count == 0 || meta_ports_default(state)) return true;
     return ports_assign(state, state->metas, state->meta_count, "metadata nodes");
 }
 
-int kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count) {
+bool kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count) {
     KW_ASSERT(state->formed); /* until then, they would become replicas */
     if (state->node_count + count > KW_CLI_LOCAL_NODES_MAX) {
         kw_report_error("Too many nodes: --spares exceeds the limit of %d Redis nodes.", KW_CLI_LOCAL_NODES_MAX);
-        return KW_ELIMIT;
+        return false;
     }
     state->node_count += count;
-    int rc = ports_assign(state, state->nodes + state->node_count - count, count, "spare nodes");
-    return rc == 0 ? kw_cli_local_state_save(state) : rc;
-}
-
-static int proxy_port_choose(struct kw_cli_local_state *state, uint16_t wanted) {
-    state->proxy_port = wanted != 0 ? wanted : kw_port_find_any();
-    if (state->proxy_port != 0) return 0;
-    kw_report_error("Cannot find a free port for the proxy.");
-    return KW_ELIMIT;
+    return ports_assign(state, state->nodes + state->node_count - count, count, "spare nodes") &&
+           kw_cli_local_state_save(state) == 0;
 }
 
 /* ---- The state */
 
 /* Creates and saves the state of a new cluster. */
-static int create_state(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
+static bool create_state(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     KW_ASSERT(options->shards * (1 + options->replicas) <= KW_CLI_LOCAL_NODES_MAX && !state->formed);
     state->shards = options->shards;
     state->replicas = options->replicas;
@@ -161,91 +154,88 @@ static int create_state(struct kw_cli_local_state *state, const struct kw_cli_lo
     state->meta_formed = false;
     state->meta_count = options->meta;
     memset(state->metas, 0, sizeof(state->metas));
-    int rc = server_find(options->server != NULL ? options->server : "redis-server", state->server);
-    if (rc == 0) rc = proxy_port_choose(state, (uint16_t)options->port);
-    if (rc == 0) rc = ports_assign(state, state->nodes, state->node_count, "Redis nodes");
-    if (rc == 0) rc = meta_ports_choose(state);
-    return rc == 0 ? kw_cli_local_state_save(state) : rc;
+    if (!server_find(options->server != NULL ? options->server : "redis-server", state->server)) return false;
+    state->proxy_port = options->port != 0 ? (uint16_t)options->port : kw_port_find_any();
+    if (state->proxy_port == 0) return kw_report_error("Cannot find a free port for the proxy.");
+    return ports_assign(state, state->nodes, state->node_count, "Redis nodes") && meta_ports_choose(state) &&
+           kw_cli_local_state_save(state) == 0;
 }
 
-/* Changes the port of a stopped proxy. Returns 0, or KW_EINVALID after reporting it. */
-static int proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
+/* Changes the port of a stopped proxy. */
+static bool proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
     if (kw_process_alive(&state->proxy)) {
         kw_report_error(
             "The proxy in %s is already running on port %u. To change the port, run `keyway-cli local down` first.",
             state->dir, (unsigned)state->proxy_port);
-        return KW_EINVALID;
+        return false;
     }
     if (is_reserved(state, port)) {
         kw_report_error("Port %u is reserved for a node of this cluster. Choose another port with --port.",
                         (unsigned)port);
-        return KW_EINVALID;
+        return false;
     }
     state->proxy_port = port;
-    return 0;
+    return true;
 }
 
 /*
  * Adds metadata nodes to a cluster that was created with --meta 0. The cluster must be stopped,
- * because a running proxy would not use them. Returns 0 or an error that was reported.
+ * because a running proxy would not use them.
  */
-static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
+static bool metas_add(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
+    if (!options->meta_given || options->meta == state->meta_count) return true;
     if (state->meta_count > 0) {
-        if (!options->meta_given || options->meta == state->meta_count) return 0;
         kw_report_error("The cluster in %s was created with %u metadata node%s. Omit --meta to start it. " START_OVER,
                         state->dir, state->meta_count, KW_CLI_PLURAL(state->meta_count));
-        return KW_EINVALID;
+        return false;
     }
-    if (!options->meta_given || options->meta == 0) return 0;
-    if (kw_process_alive(&state->proxy) || kw_cli_local_nodes_alive(state) > 0) {
+    if (kw_process_alive(&state->proxy) || kw_cli_local_alive(state->nodes, state->node_count) > 0) {
         (void)printf("This cluster is running without metadata nodes. To add them, run `keyway-cli local down`, then "
                      "`keyway-cli local up --meta %u`.\n",
                      options->meta);
-        return 0;
+        return true;
     }
     state->meta_count = options->meta;
     (void)printf("This cluster has no metadata nodes. Adding %u.\n", options->meta);
-    int rc = meta_ports_choose(state);
-    return rc == 0 ? kw_cli_local_state_save(state) : rc;
+    return meta_ports_choose(state) && kw_cli_local_state_save(state) == 0;
 }
 
-/* Validates the options against the saved state. Returns 0 or an error that was reported. */
-static int state_match(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
+/* Validates the options against the saved state. */
+static bool state_match(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     if ((options->shards_given && options->shards != state->shards) ||
         (options->replicas_given && options->replicas != state->replicas)) {
         kw_report_error("The cluster in %s was created with %u shard%s and %u replica%s per shard. Omit --shards and "
                         "--replicas to start it. " START_OVER,
                         state->dir, state->shards, KW_CLI_PLURAL(state->shards), state->replicas,
                         KW_CLI_PLURAL(state->replicas));
-        return KW_EINVALID;
+        return false;
     }
     char server[PATH_MAX];
     if (options->server != NULL) {
-        int rc = server_find(options->server, server);
-        if (rc != 0) return rc;
+        if (!server_find(options->server, server)) return false;
         if (strcmp(server, state->server) != 0) {
             kw_report_error("The cluster in %s was created with %s, not %s. Use another --dir.", state->dir,
                             state->server, server);
-            return KW_EINVALID;
+            return false;
         }
     } else if (access(state->server, X_OK) != 0) {
         kw_report_error("Cannot find %s, the server that this cluster was created with. Reinstall it.", state->server);
-        return KW_EINVALID;
+        return false;
     }
     bool other_port = options->port_given && options->port != 0 && options->port != state->proxy_port;
-    int rc = other_port ? proxy_port_change(state, (uint16_t)options->port) : 0;
-    return rc == 0 ? metas_add(state, options) : rc;
+    return (!other_port || proxy_port_change(state, (uint16_t)options->port)) && metas_add(state, options);
 }
 
-int kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
+bool kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     int rc = kw_cli_local_load(state);
     if (rc == KW_EUNKNOWN) return create_state(state, options);
-    if (rc != 0) return rc;
-    if (!state->formed && kw_cli_local_nodes_alive(state) + kw_cli_local_metas_alive(state) == 0) {
+    if (rc != 0) return false;
+    if (!state->formed && kw_cli_local_alive(state->nodes, state->node_count) == 0 &&
+        kw_cli_local_alive(state->metas, state->meta_count) == 0) {
         /* An earlier `up` was interrupted before the cluster was formed, so starting over loses nothing. */
-        if (kw_cli_local_nodes_remove(state) != 0) {
+        if (!kw_cli_local_nodes_remove(state)) {
             kw_report_error("Cannot clean up %s: %s.", state->dir, strerror(errno));
-            return KW_EIO;
+            return false;
         }
         state->node_count = 0;
         return create_state(state, options);

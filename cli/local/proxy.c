@@ -48,8 +48,8 @@ static unsigned metrics_port_find(const struct kw_cli_local_state *state) {
 }
 
 /* Always lists the Redis nodes, as a fallback for when the metadata service is unreachable. */
-static int conf_write(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
-                      const char *bind) {
+static bool conf_write(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                       const char *bind) {
     struct kw_str text = {0};
     kw_str_printf(&text, "# Written by keyway-cli at each start.\nport %u\ncluster-port %u\nbind %s\n",
                   (unsigned)state->proxy_port, (unsigned)state->cluster_port, bind != NULL ? bind : "127.0.0.1");
@@ -59,19 +59,19 @@ static int conf_write(const struct kw_cli_local_state *state, const struct kw_cl
         kw_str_printf(&text, "metrics-port %u\n", metrics_port_find(state));
     else if (bind != NULL) /* by default, the port serves only local clients */
         kw_str_printf(&text, "metrics-port %u\n", (unsigned)METRICS_PORT);
-    int rc = 0;
+    bool good = true;
     if (state->meta_count > 0) {
         char secret[KW_CLI_SECRET_MAX];
-        rc = kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
+        good = kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret) == 0;
         addresses_print(&text, "meta-nodes", state->metas, state->meta_count, NULL);
-        kw_str_printf(&text, "meta-secret %s\n", rc == 0 ? secret : "");
+        kw_str_printf(&text, "meta-secret %s\n", good ? secret : "");
         explicit_bzero(secret, sizeof(secret));
     } else {
         kw_str_append_text(&text, "meta-nodes \"\"\n"); /* KEYWAY_META_NODES belongs to another cluster */
     }
-    if (rc == 0) rc = kw_cli_local_private_write(kw_cli_local_path(state, CONF_NAME), text.data, text.len);
+    good = good && kw_cli_local_private_write(kw_cli_local_path(state, CONF_NAME), text.data, text.len);
     kw_str_deinit(&text);
-    return rc;
+    return good;
 }
 
 /* Keeps the port for cluster clients unless it is taken. Call this after the other processes have started. */
@@ -83,24 +83,21 @@ static void cluster_port_choose(struct kw_cli_local_state *state) {
     state->cluster_port = free ? (uint16_t)wanted : kw_port_find_any();
 }
 
-int kw_cli_local_proxy_check_port(const struct kw_cli_local_state *state) {
-    if (kw_port_is_free(state->proxy_port)) return 0;
+bool kw_cli_local_proxy_check_port(const struct kw_cli_local_state *state) {
+    if (kw_port_is_free(state->proxy_port)) return true;
     kw_report_error("Port %u is in use by another process. Choose another port with --port.",
                     (unsigned)state->proxy_port);
-    return KW_ELIMIT;
+    return false;
 }
 
-int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
-                             const char *bind) {
+bool kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                              const char *bind) {
     KW_ASSERT(survey->count == state->node_count);
     char path[PATH_MAX];
     char *argv[] = {path, CONF_NAME, NULL};
-    int rc = kw_cli_local_program(PROXY_NAME, path);
-    if (rc == 0) rc = kw_cli_local_proxy_check_port(state);
-    if (rc != 0) return rc;
+    if (!kw_cli_local_program(PROXY_NAME, path) || !kw_cli_local_proxy_check_port(state)) return false;
     cluster_port_choose(state);
-    rc = conf_write(state, survey, bind);
-    return rc == 0 ? kw_cli_local_run(state, &state->proxy, argv, state->dir, LOG_NAME) : rc;
+    return conf_write(state, survey, bind) && kw_cli_local_run(state, &state->proxy, argv, state->dir, LOG_NAME);
 }
 
 redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms) {
@@ -129,21 +126,19 @@ static bool proxy_serves(uint16_t port, const struct kw_cli_local_survey *survey
     return good;
 }
 
-int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
-                            uint64_t deadline_ms) {
+bool kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                             uint64_t deadline_ms) {
     char error[256];
-    for (;;) {
+    for (;; kw_process_pause_ms(POLL_MS)) {
         bool alive = kw_process_alive(&state->proxy);
-        if (alive && proxy_serves(state->proxy_port, survey, error, sizeof(error))) return 0;
-        if (!alive || kw_clock_ms() >= deadline_ms) {
-            if (!alive)
-                kw_report_error("The proxy exited.");
-            else
-                kw_report_error("Timed out waiting for the proxy to serve requests: %s", error);
-            kw_report_log_tail(kw_cli_local_path(state, LOG_NAME));
-            return alive ? KW_ETIMEOUT : KW_ECLOSED;
-        }
-        kw_process_pause_ms(POLL_MS);
+        if (alive && proxy_serves(state->proxy_port, survey, error, sizeof(error))) return true;
+        if (alive && kw_clock_ms() < deadline_ms) continue;
+        if (!alive)
+            kw_report_error("The proxy exited.");
+        else
+            kw_report_error("Timed out waiting for the proxy to serve requests: %s", error);
+        kw_report_log_tail(kw_cli_local_path(state, LOG_NAME));
+        return false;
     }
 }
 
@@ -156,16 +151,16 @@ static bool accepts_cross_slot_writes(const struct kw_cli_local_state *state) {
     return accepts;
 }
 
-int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
-    if (state->meta_count == 0) return 0;
+bool kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
+    if (state->meta_count == 0) return true;
     while (!accepts_cross_slot_writes(state)) {
         if (kw_clock_ms() >= deadline_ms) {
             kw_report_error("Timed out waiting for the proxy to receive the slot map. Run `keyway-cli "
                             "status --dir %s` for the reason.",
                             state->dir);
-            return KW_ETIMEOUT;
+            return false;
         }
         kw_process_pause_ms(POLL_MS);
     }
-    return 0;
+    return true;
 }

@@ -64,15 +64,15 @@ void kw_cli_local_find_module(char path[PATH_MAX]) {
     kw_report_error("Warning: Cannot find keyway.so. Install the keyway-module package, or pass --no-module.");
 }
 
-int kw_cli_local_program(const char *name, char path[PATH_MAX]) {
+bool kw_cli_local_program(const char *name, char path[PATH_MAX]) {
     char self[PATH_MAX];
     if (!find_own_directory(self)) {
         kw_report_error("Cannot locate %s, because the path of keyway-cli cannot be read from /proc/self/exe.", name);
-        return KW_EUNKNOWN;
+        return false;
     }
-    if (snprintf(path, PATH_MAX, "%s/%s", self, name) < PATH_MAX && access(path, X_OK) == 0) return 0;
+    if (snprintf(path, PATH_MAX, "%s/%s", self, name) < PATH_MAX && access(path, X_OK) == 0) return true;
     kw_report_error("Cannot find %s in the same directory as keyway-cli (%s). Build or install it first.", name, path);
-    return KW_EUNKNOWN;
+    return false;
 }
 
 /* Redirects the child's I/O, waits to be released, and execs. Uses only async-signal-safe calls. */
@@ -85,11 +85,7 @@ KW_NORETURN static void child_run(char *const argv[], const char *cwd, const cha
     if (null_fd < 0 || log_fd < 0 || dup2(null_fd, 0) < 0 || dup2(log_fd, 1) < 0 || dup2(log_fd, 2) < 0) {
         failure = errno;
     }
-    ssize_t got;
-    do {
-        got = read(go_fd, &byte, 1);
-    } while (got < 0 && errno == EINTR);
-    if (got != 1) _exit(0);
+    if (TEMP_FAILURE_RETRY(read(go_fd, &byte, 1)) != 1) _exit(0);
 
     if (failure == 0) {
         sigset_t none;
@@ -123,8 +119,8 @@ static bool child_release(const char *program, int go_fd, int error_fd) {
  * The child waits between fork and exec until its PID and start time are saved. If this process is killed in between,
  * the child reads end of file and exits, so no untracked process remains.
  */
-int kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *process, char *const argv[], const char *cwd,
-                     const char *log) {
+bool kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *process, char *const argv[], const char *cwd,
+                      const char *log) {
     KW_ASSERT(!kw_cli_is_dry_run());
     KW_ASSERT(argv[0][0] == '/'); /* the child changes its directory first */
     int go[2] = {-1, -1}, report[2] = {-1, -1};
@@ -142,22 +138,27 @@ int kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *proces
     close(go[1]);
     close(report[0]);
     if (pid > 0 && !running) (void)waitpid(pid, NULL, 0);
-    return running ? 0 : KW_EIO;
+    return running;
 }
 
-int kw_cli_local_private_write(const char *path, const char *text, size_t len) {
+unsigned kw_cli_local_alive(const struct kw_cli_local_node *nodes, unsigned count) {
+    unsigned alive = 0;
+    for (unsigned i = 0; i < count; i++) alive += kw_process_alive(&nodes[i].process);
+    return alive;
+}
+
+bool kw_cli_local_private_write(const char *path, const char *text, size_t len) {
     static const struct kw_file_options options = {.suffix = ".new", .mode = 0600, .sync = KW_FILE_SYNC_DATA};
-    int rc = kw_file_replace(AT_FDCWD, path, text, len, &options);
-    if (rc != 0) kw_report_error("Cannot write %s: %s.", path, strerror(errno));
-    return rc;
+    if (kw_file_replace(AT_FDCWD, path, text, len, &options) == 0) return true;
+    return kw_report_error("Cannot write %s: %s.", path, strerror(errno));
 }
 
-int kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what) {
+bool kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what) {
     uint16_t taken = !kw_port_is_free(port) ? port : !kw_port_is_free(other) ? other : 0;
-    if (taken == 0) return 0;
+    if (taken == 0) return true;
     kw_report_error("Port %u is in use by another process, but the %s on port %u needs it. Stop that process first.",
                     (unsigned)taken, what, (unsigned)port);
-    return KW_ELIMIT;
+    return false;
 }
 
 static int entry_remove(const char *path, const struct stat *info KW_UNUSED, int type KW_UNUSED,
@@ -165,14 +166,14 @@ static int entry_remove(const char *path, const struct stat *info KW_UNUSED, int
     return remove(path);
 }
 
-int kw_cli_local_nodes_remove(const struct kw_cli_local_state *state) {
+bool kw_cli_local_nodes_remove(const struct kw_cli_local_state *state) {
     KW_ASSERT(!kw_cli_is_dry_run());
     for (unsigned i = 0; i < state->node_count + state->meta_count; i++) {
         const char *path = i < state->node_count ? kw_cli_local_node_path(state, i, "")
                                                  : kw_cli_local_meta_path(state, i - state->node_count, "");
-        if (nftw(path, entry_remove, 16, FTW_DEPTH | FTW_PHYS) != 0 && errno != ENOENT) return KW_EIO;
+        if (nftw(path, entry_remove, 16, FTW_DEPTH | FTW_PHYS) != 0 && errno != ENOENT) return false;
     }
-    return 0;
+    return true;
 }
 
 /* Also sends SIGCONT, because a suspended process does not handle SIGTERM. */
@@ -202,7 +203,7 @@ static bool stop_nodes(const struct kw_cli_local_node *nodes, unsigned count, in
     return wait_all_gone(nodes, count, STOP_KILL_MS);
 }
 
-int kw_cli_local_stop_all(struct kw_cli_local_state *state) {
+bool kw_cli_local_stop_all(struct kw_cli_local_state *state) {
     const struct kw_cli_local_node proxy = {state->proxy_port, state->proxy};
     unsigned stopped = 0, killed = 0;
     /* Stop each tier before the one that it monitors, so that none of them logs a failure. */
@@ -212,16 +213,15 @@ int kw_cli_local_stop_all(struct kw_cli_local_state *state) {
         kw_report_error(
             "Some processes in %s did not exit, even after SIGKILL. Run `keyway-cli local status` to list them.",
             state->dir);
-        return KW_ETIMEOUT;
+        return false;
     }
     kw_cli_local_state_clear_pids(state);
-    int rc = kw_cli_local_state_save(state);
-    if (rc != 0) return rc;
+    if (kw_cli_local_state_save(state) != 0) return false;
     if (stopped == 0)
         (void)printf("Nothing was running in %s.\n", state->dir);
     else
         (void)printf("Stopped %u process%s in %s", stopped, stopped == 1 ? "" : "es", state->dir);
     if (killed > 0) (void)printf(" (%u required SIGKILL)", killed);
     if (stopped > 0) (void)printf(".\n");
-    return 0;
+    return true;
 }

@@ -62,7 +62,7 @@ static void metas_read(struct status *status) {
     if (state->meta_count > 0) (void)kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
     for (unsigned i = 0; i < state->meta_count; i++) {
         if (check_alive(status, &state->metas[i].process))
-            kw_cli_local_meta_view_read(&status->metas[i], state->metas[i].port, secret);
+            kw_cli_meta_view_read(&status->metas[i], KW_CLI_TEXT("127.0.0.1:%u", state->metas[i].port), secret);
         status->healthy = status->healthy && meta_settled(&status->metas[i]);
     }
 }
