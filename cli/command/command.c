@@ -322,6 +322,16 @@ bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, const redisReply *r
     return reply != NULL;
 }
 
+void kw_cli_print_result(struct kw_str *text, json_t *json) {
+    if (kw_cli.json) {
+        kw_cli_json_print(json);
+        kw_str_deinit(text);
+    } else {
+        kw_cli_output(text);
+        json_decref(json);
+    }
+}
+
 int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list)) {
     redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY %s", cli->command);
     bool ok = kw_redis_is(reply, REDIS_REPLY_ARRAY);

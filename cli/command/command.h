@@ -8,6 +8,7 @@
  */
 #pragma once
 
+#include <jansson.h>
 #include <limits.h>
 
 #include "cli/connect/attached_cluster.h"
@@ -174,6 +175,9 @@ bool kw_cli_external_apply(const struct kw_cli_context *cli, struct kw_cli_login
 
 /* Checks the result of a call on cli->meta. Returns false after reporting that the call has failed. */
 bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, const redisReply *reply);
+
+/* Prints `json` if the user has passed --json, and otherwise `text`. Frees both. */
+void kw_cli_print_result(struct kw_str *text, json_t *json);
 
 /* Sends cli->proxy the KEYWAY subcommand with this command's name, and prints the reply. Returns an enum kw_exit. */
 int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list));

@@ -221,7 +221,7 @@ static void doctor_deinit(struct kw_cli_doctor *doctor) {
 static int run(struct kw_cli_context *cli) {
     struct kw_cli_doctor doctor = {.pool = &cli->pool};
     run_checks(&doctor);
-    int code = kw_cli_doctor_report(&doctor, cli->json) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+    int code = kw_cli_doctor_report(&doctor) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
     doctor_deinit(&doctor);
     return doctor.unavailable_slots > 0 ? KW_EXIT_DOWN : code;
 }

@@ -99,4 +99,4 @@ void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_large_keys(struct kw_cli_doctor *doctor);
 
 /* Prints the findings. Returns the number of problems, which excludes recommendations. */
-unsigned kw_cli_doctor_report(const struct kw_cli_doctor *doctor, bool json);
+unsigned kw_cli_doctor_report(const struct kw_cli_doctor *doctor);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"
 #include "cli/doctor/doctor.h"
 #include "cli/inspect/status.h"
@@ -265,7 +266,7 @@ static void print(const struct kw_cli_doctor *doctor, const json_t *groups, unsi
     kw_cli_paragraphs_print(out, "  ? ", &doctor->skipped);
 }
 
-unsigned kw_cli_doctor_report(const struct kw_cli_doctor *doctor, bool json) {
+unsigned kw_cli_doctor_report(const struct kw_cli_doctor *doctor) {
     struct kw_str out = {0};
     json_t *groups = json_array();
     enum kw_cli_fault fault = 0;
@@ -273,15 +274,11 @@ unsigned kw_cli_doctor_report(const struct kw_cli_doctor *doctor, bool json) {
         add_groups(groups, &fault_texts[fault], "fault", doctor->findings[fault]);
     unsigned problems = (unsigned)json_array_size(groups);
     for (; fault < KW_FAULTS; fault++) add_groups(groups, &fault_texts[fault], "advice", doctor->findings[fault]);
-    if (json)
-        kw_cli_json_print(json_pack("{si si si sI sI sO si so so}", "faults", problems, "shards",
-                                    doctor->pool->shard_count, "nodes", doctor->pool->count, "keys", doctor->keys,
-                                    "sampled", doctor->sampled, "findings", groups, "unavailable_slots",
-                                    doctor->unavailable_slots, "not_looked_at", kw_cli_json_lines(&doctor->skipped),
-                                    "failover", kw_cli_json_maps(doctor->shards)));
-    else
-        print(doctor, groups, problems, &out);
-    kw_cli_output(&out);
-    json_decref(groups);
+    print(doctor, groups, problems, &out);
+    json_t *json = json_pack("{si si si sI sI so si so so}", "faults", problems, "shards", doctor->pool->shard_count,
+                             "nodes", doctor->pool->count, "keys", doctor->keys, "sampled", doctor->sampled, "findings",
+                             groups, "unavailable_slots", doctor->unavailable_slots, "not_looked_at",
+                             kw_cli_json_lines(&doctor->skipped), "failover", kw_cli_json_maps(doctor->shards));
+    kw_cli_print_result(&out, json);
     return problems;
 }

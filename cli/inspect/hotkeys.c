@@ -44,8 +44,6 @@ struct ranked {
     size_t len;
     unsigned node;   /* index in the node pool */
     long long score; /* uses per second, or the LFU counter */
-    char type[16];
-    long long elements, ttl_ms; /* -1 if not applicable */
 };
 
 struct ranks {
@@ -66,8 +64,7 @@ static void rank(struct ranks *ranks, const char *name, size_t len, unsigned nod
     uint64_t at = ranks->count < request.top ? ranks->count++ : request.top - 1;
     kw_free(ranks->top[at].name);
     for (; at > 0 && ranks->top[at - 1].score < number; at--) ranks->top[at] = ranks->top[at - 1];
-    ranks->top[at] =
-        (struct ranked){.name = kw_strndup(name, len), .len = len, .node = node, .score = number, .elements = -1};
+    ranks->top[at] = (struct ranked){kw_strndup(name, len), len, node, number};
 }
 
 static void on_key(void *ctx, const struct kw_cli_key *key) {
@@ -102,7 +99,7 @@ static void scan(struct ranks *ranks, const unsigned *nodes, unsigned count) {
     if (ranks->terminal) (void)fputs("\r\033[K", stdout);
 }
 
-/* ---- Details of the top keys */
+/* ---- Output */
 
 static const struct type_row {
     const char *type, *length;
@@ -117,58 +114,46 @@ static long long query_number(struct ranks *ranks, const struct ranked *key, con
     return number;
 }
 
-static void fetch_details(struct ranks *ranks, struct ranked *key) {
-    redisReply *type = kw_cli_pool_node_command(&ranks->pool->nodes[key->node], "TYPE %b", key->name, key->len);
-    (void)snprintf(key->type, sizeof(key->type), "%s", kw_redis_string(type));
-    freeReplyObject(type);
-    key->ttl_ms = query_number(ranks, key, "PTTL");
+/* Fetches the details of a key, and adds it to both the table and the array. */
+static void add_key(struct ranks *ranks, const struct ranked *key, struct kw_cli_table *table, json_t *array) {
+    struct kw_cli_pool_node *node = &ranks->pool->nodes[key->node];
+    redisReply *reply = kw_cli_pool_node_command(node, "TYPE %b", key->name, key->len);
+    const char *type = kw_redis_string(reply);
+    long long ttl_ms = query_number(ranks, key, "PTTL"), length = -1;
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
-        if (strcmp(types[i].type, key->type) == 0) key->elements = query_number(ranks, key, types[i].length);
+        if (strcmp(types[i].type, type) == 0) length = query_number(ranks, key, types[i].length);
     }
+    struct kw_str shown = {0};
+    kw_cli_keys_format(&shown, key->name, key->len, SIZE_MAX);
+    KW_CLI_ROW(table, KW_CLI_NUMBER(key->score), type, length < 0 ? NULL : KW_CLI_NUMBER(length),
+               ttl_ms < 0 ? NULL : KW_CLI_TEXT("%llds", ttl_ms / 1000), KW_CLI_NUMBER(node->shard), shown.data);
+    struct kw_arg name = kw_patterns_strip_learned((struct kw_arg){key->name, key->len});
+    json_t *object = json_pack("{so sI so sI sI si}", "key", kw_json_bytes(name.data, name.len), "use", key->score,
+                               "type", kw_json_text(type), "length", length, "ttl_ms", ttl_ms, "shard", node->shard);
+    json_array_append_new(array, object);
+    kw_str_deinit(&shown);
+    freeReplyObject(reply);
 }
 
-/* ---- Output */
+static void summary_print(const struct ranks *ranks, struct kw_str *out) {
+    if (ranks->proxies > 0)
+        kw_str_printf(out, "%s samples from %u %s over the last minute.\n",
+                      ranks->count > 0 ? "\nBased on" : "No hot keys found in", ranks->proxies,
+                      ranks->proxies == 1 ? "proxy" : "proxies");
+    else
+        kw_str_printf(out, "%sScanned %llu of %llu keys.\n", ranks->count > 0 ? "\n" : "", ranks->seen, ranks->keys);
+}
 
-static void print(const struct ranks *ranks) {
+static int report(struct ranks *ranks) {
     const char *use = ranks->proxies > 0 ? ">USES/S" : ">USE";
     struct kw_cli_table table = {.titles = {use, "TYPE", ">LENGTH", ">TTL", "SHARD", "KEY"}};
-    for (uint64_t i = 0; i < ranks->count; i++) {
-        const struct ranked *key = &ranks->top[i];
-        struct kw_str name = {0};
-        kw_cli_keys_format(&name, key->name, key->len, SIZE_MAX);
-        KW_CLI_ROW(&table, KW_CLI_NUMBER(key->score), key->type,
-                   key->elements < 0 ? NULL : KW_CLI_NUMBER(key->elements),
-                   key->ttl_ms < 0 ? NULL : KW_CLI_TEXT("%llds", key->ttl_ms / 1000),
-                   KW_CLI_NUMBER(ranks->pool->nodes[key->node].shard), name.data);
-        kw_str_deinit(&name);
-    }
-    if (ranks->count > 0) kw_cli_table_output(&table, kw_cli_screen_width());
-    if (ranks->proxies > 0)
-        (void)printf("%s samples from %u %s over the last minute.\n",
-                     ranks->count > 0 ? "\nBased on" : "No hot keys found in", ranks->proxies,
-                     ranks->proxies == 1 ? "proxy" : "proxies");
-    else
-        (void)printf("%sScanned %llu of %llu keys.\n", ranks->count > 0 ? "\n" : "", ranks->seen, ranks->keys);
-}
-
-static json_t *to_json(const struct ranks *ranks) {
+    struct kw_str out = {0};
     json_t *first = json_array();
-    for (const struct ranked *key = ranks->top; key < ranks->top + ranks->count; key++) {
-        struct kw_arg name = kw_patterns_strip_learned((struct kw_arg){key->name, key->len});
-        json_array_append_new(first, json_pack("{so sI so sI sI si}", "key", kw_json_bytes(name.data, name.len), "use",
-                                               key->score, "type", kw_json_text(key->type), "length", key->elements,
-                                               "ttl_ms", key->ttl_ms, "shard", ranks->pool->nodes[key->node].shard));
-    }
-    return json_pack("{sI sI si so}", "keys", ranks->keys, "seen", ranks->seen, "proxies", ranks->proxies, "first",
-                     first);
-}
-
-static int report(struct ranks *ranks, bool json) {
-    for (unsigned i = 0; i < ranks->count; i++) fetch_details(ranks, &ranks->top[i]);
-    if (json)
-        kw_cli_json_print(to_json(ranks));
-    else
-        print(ranks);
+    for (unsigned i = 0; i < ranks->count; i++) add_key(ranks, &ranks->top[i], &table, first);
+    kw_cli_table_section(&table, "", &out);
+    summary_print(ranks, &out);
+    kw_cli_print_result(&out, json_pack("{sI sI si so}", "keys", ranks->keys, "seen", ranks->seen, "proxies",
+                                        ranks->proxies, "first", first));
     return kw_cli_node_pool_report_unreachable(ranks->pool) ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
@@ -248,7 +233,7 @@ static int run(struct kw_cli_context *cli) {
         scan(ranks, nodes, count);
     }
     if (count > 0 || ranks->proxies > 0)
-        code = report(ranks, cli->json);
+        code = report(ranks);
     else if (ranks->pool->shard_count == 0)
         kw_report_error("Cannot scan any keys: no node in the cluster has any slots.");
     else

@@ -366,16 +366,11 @@ static int run(struct kw_cli_context *cli) {
     for (enum kw_cli_memory_group group = 0; group < KW_CLI_MEMORY_GROUPS; group++)
         kw_cli_memory_print(&memory, group, top, &out);
     kw_str_printf(&out, "\nMeasured %llu key%s.\n", memory.keys, KW_CLI_PLURAL(memory.keys));
-    if (cli->json)
-        kw_cli_json_print(kw_cli_json_add(to_json(&memory, top), "{sO}", "nodes", nodes));
-    else
-        kw_cli_output(&out);
+    kw_cli_print_result(&out, kw_cli_json_add(to_json(&memory, top), "{so}", "nodes", nodes));
     if (memory.is_partial)
         kw_report_error("Some keys were not measured, because the scan stopped early or a node rejected MEMORY USAGE.");
     else if (cli->pool.meta != NULL)
         publish(&memory, cli->pool.meta);
-    json_decref(nodes);
-    kw_str_deinit(&out);
     kw_cli_memory_deinit(&memory);
     return memory.is_partial ? KW_EXIT_FAILED : KW_EXIT_OK;
 }

@@ -213,8 +213,7 @@ static void busiest_print(const struct map *map, struct kw_str *out) {
     kw_cli_table_section(&table, "\nBUSIEST SLOTS (last minute; run `keyway-cli hotkeys` to see the keys)\n", out);
 }
 
-/* Prints `out`, followed by the rankings. */
-static void print(struct map *map, struct kw_str *out) {
+static void rankings_print(struct map *map, struct kw_str *out) {
     unsigned unassigned = KW_SLOT_COUNT - map->pool->topology->owned_slots;
     if (unassigned > 0) kw_str_printf(out, "Unassigned slots: %u. Run `keyway-cli doctor` for details.\n", unassigned);
     kw_cli_memory_print(&map->memory, KW_CLI_MEMORY_SLOTS, top, out);
@@ -224,7 +223,6 @@ static void print(struct map *map, struct kw_str *out) {
     top_print(map, KEYS, "\nSLOTS WITH THE MOST KEYS\n", out);
     busiest_print(map, out);
     if (map->has_cpu_stats) top_print(map, TIME, "\nSLOTS WITH THE MOST CPU TIME (since the node started)\n", out);
-    kw_cli_output(out);
 }
 
 static json_t *to_json(struct map *map, json_t *shards) {
@@ -241,7 +239,7 @@ static json_t *to_json(struct map *map, json_t *shards) {
         json_array_append_new(used, json_pack("{si si sI}", "slot", row->slot, "shard", shard_of(map, row->slot),
                                               "per_second", row->per_second));
     }
-    return json_pack("{sI sO so so so sb}", "keys", map->keys, "shards", shards, "slots", slots, "used", used, "memory",
+    return json_pack("{sI so so so so sb}", "keys", map->keys, "shards", shards, "slots", slots, "used", used, "memory",
                      kw_cli_memory_json(&map->memory, KW_CLI_MEMORY_SLOTS, top), "memory_partial",
                      map->memory.is_partial);
 }
@@ -255,13 +253,9 @@ static int run(struct kw_cli_context *cli) {
     map.totals = kw_calloc(cli->pool.count + 1, sizeof(*map.totals));
     kw_cli_hot_fetch(&map.hot, &cli->pool, cli->only_proxy, "HOTSLOTS", top);
     measure_slots(&map);
-    json_t *shards = list_shards(&map, &out);
-    if (cli->json)
-        kw_cli_json_print(to_json(&map, shards));
-    else
-        print(&map, &out);
-    json_decref(shards);
-    kw_str_deinit(&out);
+    json_t *json = to_json(&map, list_shards(&map, &out));
+    rankings_print(&map, &out);
+    kw_cli_print_result(&out, json);
     for (unsigned i = 0; i < KW_SLOT_COUNT; i++) kw_free(map.slots[i].name);
     kw_free(map.slots);
     kw_free(map.totals);

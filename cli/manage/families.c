@@ -95,6 +95,8 @@ static void on_key(void *ctx, const struct kw_cli_key *key) {
 static void scan_keys(struct check *check) {
     struct kw_cli_key_scan scan = {.share = share, .on_key = on_key, .ctx = check};
     unsigned *nodes = kw_calloc(check->pool->shard_count + 1, sizeof(*nodes));
+    check->node_keys = kw_calloc(check->pool->count + 1, sizeof(*check->node_keys));
+    check->stats = kw_calloc(kw_families_count(check->families), sizeof(*check->stats));
     kw_cli_node_pool_choose(check->pool, true, nodes);
     kw_cli_screen_catch_signals();
     kw_cli_keys_scan(check->pool, nodes, check->pool->shard_count, &scan);
@@ -103,8 +105,8 @@ static void scan_keys(struct check *check) {
 
 /* ---- Results of the scan */
 
-/* Returns the percentage of its shard's keys that the family has in `slot`, or 0 if the slot is not overloaded. */
-static double overload_percent(const struct check *check, size_t family, unsigned slot) {
+/* Returns the percentage of its shard's keys that the family has in `slot`, or 0 if those keys are few. */
+static double share_of_shard(const struct check *check, size_t family, unsigned slot) {
     uint32_t keys = check->stats[family].slots[slot];
     int owner = check->pool->topology->owner[slot];
     unsigned long long all = 0;
@@ -112,24 +114,31 @@ static double overload_percent(const struct check *check, size_t family, unsigne
     for (unsigned i = 0; i < check->pool->count; i++) {
         if (check->pool->nodes[i].shard == check->pool->nodes[owner].shard) all += check->node_keys[i];
     }
-    double percent = kw_cli_amount_percent(keys, all);
-    return percent < SKEW_PERCENT ? 0 : percent;
+    return kw_cli_amount_percent(keys, all);
 }
 
-/* Appends a line for each slot that the family has overloaded. */
-static void report_skew(const struct check *check, size_t family, struct kw_str *out) {
+/* Appends a line for each slot that the family has overloaded, and returns those slots as a new array. */
+static json_t *report_skew(const struct check *check, size_t family, struct kw_str *out) {
+    json_t *slots = json_array();
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        double percent = overload_percent(check, family, slot);
+        double percent = share_of_shard(check, family, slot);
         if (percent < SKEW_PERCENT) continue;
         kw_str_printf(
             out,
             "Slot %u holds %.0f%% of its shard's keys, including %u keys of family '%s'. Adding shards does not split "
             "a slot. To distribute these keys, use a pattern whose {*} covers more of the key name.\n",
             slot, percent, (unsigned)check->stats[family].slots[slot], kw_families_name(check->families, family));
+        json_array_append_new(slots, json_pack("{si si}", "slot", slot, "keys", check->stats[family].slots[slot]));
     }
+    return slots;
 }
 
-static void report_family(const struct check *check, size_t family, struct kw_str *out) {
+static json_t *violations_json(const struct violations *found) {
+    return json_pack("{sI ss?}", "count", found->count, "example", found->example);
+}
+
+/* Appends a line for each of the family's problems, and returns its results as a new object. */
+static json_t *report_family(const struct check *check, size_t family, struct kw_str *out) {
     const struct family_stats *stats = &check->stats[family];
     const char *name = kw_families_name(check->families, family);
     if (stats->untagged.count)
@@ -143,47 +152,27 @@ static void report_family(const struct check *check, size_t family, struct kw_st
             "Keys stored before family '%s' was defined: %llu, for example %s. Applications cannot access them "
             "through a proxy. Rename or delete them directly on the Redis nodes.\n",
             name, stats->inaccessible.count, stats->inaccessible.example);
-    report_skew(check, family, out);
+    return json_pack("{so sI so so so}", "name", kw_json_text(name), "keys", stats->keys, "untagged",
+                     violations_json(&stats->untagged), "inaccessible", violations_json(&stats->inaccessible),
+                     "overloaded_slots", report_skew(check, family, out));
 }
 
 static int print_check(const struct check *check) {
     struct kw_cli_table table = {.titles = {"FAMILY", ">KEYS", ">WITHOUT TAG", ">INACCESSIBLE"}};
     struct kw_str faults = {0}, out = {0};
+    json_t *families = json_array();
+    int problems = 0;
     for (size_t i = 0; i < kw_families_count(check->families); i++) {
         const struct family_stats *stats = &check->stats[i];
         KW_CLI_ROW(&table, kw_families_name(check->families, i), KW_CLI_NUMBER(stats->keys),
                    KW_CLI_NUMBER(stats->untagged.count), KW_CLI_NUMBER(stats->inaccessible.count));
-        report_family(check, i, &faults);
+        json_array_append_new(families, report_family(check, i, &faults));
     }
-    int code = faults.len > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+    for (size_t i = 0; i < faults.len; i++) problems += faults.data[i] == '\n';
     kw_cli_table_print(&table, kw_cli_screen_width(), &out);
     kw_cli_paragraphs_print(&out, "  ! ", &faults);
-    kw_cli_output(&out);
+    kw_cli_print_result(&out, json_pack("{si so}", "problems", problems, "families", families));
     kw_str_deinit(&faults);
-    return code;
-}
-
-static json_t *violations_json(const struct violations *found) {
-    return json_pack("{sI ss?}", "count", found->count, "example", found->example);
-}
-
-static int print_json(const struct check *check) {
-    json_t *families = json_array();
-    size_t problems = 0;
-    for (size_t i = 0; i < kw_families_count(check->families); i++) {
-        const struct family_stats *stats = &check->stats[i];
-        json_t *slots = json_array();
-        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-            if (overload_percent(check, i, slot) >= SKEW_PERCENT)
-                json_array_append_new(slots, json_pack("{si si}", "slot", slot, "keys", stats->slots[slot]));
-        }
-        problems += json_array_size(slots) + (stats->untagged.count > 0) + (stats->inaccessible.count > 0);
-        json_array_append_new(
-            families, json_pack("{so sI so so so}", "name", kw_json_text(kw_families_name(check->families, i)), "keys",
-                                stats->keys, "untagged", violations_json(&stats->untagged), "inaccessible",
-                                violations_json(&stats->inaccessible), "overloaded_slots", slots));
-    }
-    kw_cli_json_print(json_pack("{sI so}", "problems", (json_int_t)problems, "families", families));
     return problems > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
 }
 
@@ -201,16 +190,6 @@ static bool families_read(struct check *check) {
         "No key families are defined. To test one before you define it, pass --family 'NAME PATTERN'.");
 }
 
-static int run_check(struct check *check, bool json) {
-    if (!families_read(check)) return KW_EXIT_FAILED;
-    size_t count = kw_families_count(check->families);
-    check->node_keys = kw_calloc(check->pool->count + 1, sizeof(*check->node_keys));
-    check->stats = kw_calloc(count, sizeof(*check->stats));
-    scan_keys(check);
-    int code = json ? print_json(check) : print_check(check);
-    return kw_cli_node_pool_report_unreachable(check->pool) ? KW_EXIT_FAILED : code;
-}
-
 static void check_deinit(struct check *check) {
     for (size_t i = 0; check->stats && i < kw_families_count(check->families); i++) {
         kw_free(check->stats[i].untagged.example);
@@ -224,7 +203,12 @@ static void check_deinit(struct check *check) {
 /* Scans cli->pool for keys that break the rules of their families. Returns an enum kw_exit. */
 static int check_keys(struct kw_cli_context *cli) {
     struct check check = {.pool = &cli->pool};
-    int code = run_check(&check, cli->json);
+    int code = KW_EXIT_FAILED;
+    if (families_read(&check)) {
+        scan_keys(&check);
+        code = print_check(&check);
+        if (kw_cli_node_pool_report_unreachable(check.pool)) code = KW_EXIT_FAILED;
+    }
     check_deinit(&check);
     return code;
 }

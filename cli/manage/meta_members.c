@@ -186,14 +186,10 @@ static int list(struct kw_cli_context *cli) {
     cli->meta->limit_ms = LIST_TIMEOUT_MS;
     kw_cli_status_read_members(&status, cli->meta);
     if (!status.reached) return kw_cli_meta_failed(cli->meta, "meta list");
-    if (cli->json) {
-        kw_cli_json_print(kw_cli_status_members_json(&status));
-    } else {
-        kw_cli_status_members_print(&status, true, &out);
-        if (kw_redis_map_int(status.status, "leader", 0) == 0)
-            kw_str_append_text(&out, "\nThe metadata service has no leader.\n");
-    }
-    kw_cli_output(&out);
+    kw_cli_status_members_print(&status, true, &out);
+    if (kw_redis_map_int(status.status, "leader", 0) == 0)
+        kw_str_append_text(&out, "\nThe metadata service has no leader.\n");
+    kw_cli_print_result(&out, kw_cli_status_members_json(&status));
     kw_cli_status_deinit(&status);
     return KW_EXIT_OK;
 }

@@ -21,11 +21,8 @@ static int list(struct kw_cli_context *cli) {
     struct kw_str out = {0};
     const redisReply *proxies = kw_cli_meta_query(cli->meta, "PROXIES", cli->command);
     if (proxies == NULL) return KW_EXIT_FAILED;
-    if (cli->json)
-        kw_cli_json_print(kw_cli_json_maps(proxies));
-    else
-        kw_cli_status_proxies_print(proxies, &out);
-    kw_cli_output(&out);
+    kw_cli_status_proxies_print(proxies, &out);
+    kw_cli_print_result(&out, kw_cli_json_maps(proxies));
     return KW_EXIT_OK;
 }
 

@@ -155,11 +155,8 @@ static int remove_shard(struct kw_cli_context *cli) {
 
 static int list(struct kw_cli_context *cli) {
     struct kw_str out = {0};
-    if (cli->json)
-        kw_cli_json_print(kw_cli_json_maps(cli->cluster.shards));
-    else
-        kw_cli_status_shards_print(cli->cluster.shards, cli->cluster.nodes, &out);
-    kw_cli_output(&out);
+    kw_cli_status_shards_print(cli->cluster.shards, cli->cluster.nodes, &out);
+    kw_cli_print_result(&out, kw_cli_json_maps(cli->cluster.shards));
     return KW_EXIT_OK;
 }
 
