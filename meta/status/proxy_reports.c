@@ -179,15 +179,13 @@ static void handle_proxy_report(struct kw_api_call *call) {
 static void handle_proxy_reports(struct kw_api_call *call) {
     poll_proxies(call->api);
     const struct reports *all = state_of(call->api);
-    size_t count = 0;
-    for (const struct report *report = next_report(all, NULL); report; report = next_report(all, report))
-        count += !report->is_fetched;
-    kw_str_resp_map(call->out, call->resp, count);
+    struct kw_api_list list = {0};
     for (const struct report *report = next_report(all, NULL); report; report = next_report(all, report)) {
         if (report->is_fetched) continue;
-        kw_str_resp_bulk(call->out, report->id.data, report->id.len);
-        kw_str_resp_bulk(call->out, report->bytes.data, report->bytes.len);
+        kw_api_list_add(&list, report->id.data, report->id.len);
+        kw_api_list_add(&list, report->bytes.data, report->bytes.len);
     }
+    kw_api_list_write_map(&list, call->out, call->resp);
 }
 
 void kw_api_reports_json(const struct kw_api *api, struct kw_str *json) {
