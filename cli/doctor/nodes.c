@@ -103,7 +103,6 @@ static void check_eviction(struct kw_cli_doctor *doctor, unsigned node) {
 }
 
 static void check_memory(struct kw_cli_doctor *doctor, unsigned node) {
-    char size[KW_CLI_AMOUNT_SIZE];
     unsigned long long limit = (unsigned long long)info_number(doctor, node, "maxmemory");
     unsigned long long total = (unsigned long long)info_number(doctor, node, "total_system_memory");
     unsigned long long used = (unsigned long long)info_number(doctor, node, "used_memory");
@@ -119,7 +118,7 @@ static void check_memory(struct kw_cli_doctor *doctor, unsigned node) {
     }
     check_eviction(doctor, node);
     if (percent < FULL_PERCENT) return;
-    const char *detail = KW_CLI_TEXT("%.0f%% of %s", percent, kw_cli_amount_bytes(size, limit));
+    const char *detail = KW_CLI_TEXT("%.0f%% of %s", percent, KW_CLI_BYTES(limit));
     kw_cli_doctor_add_node(doctor, KW_FAULT_FULL, node, detail, KW_CLI_TEXT("CONFIG SET maxmemory %llumb", needed_mb));
 }
 

@@ -198,11 +198,10 @@ static void check_keys(struct kw_cli_doctor *doctor) {
 /* The report of an outage must not wait for a long scan. */
 void kw_cli_doctor_check_large_keys(struct kw_cli_doctor *doctor) {
     struct kw_cli_memory memory;
-    char size[KW_CLI_AMOUNT_SIZE];
     kw_cli_memory_scan(&memory, doctor->pool, doctor->unavailable_slots > 0 ? SAMPLE_MS : KW_CLI_MEMORY_LIMIT_MS);
     const struct kw_cli_memory_list *keys = &memory.lists[KW_CLI_MEMORY_KEYS];
     for (size_t i = 0; i < keys->count && keys->rows[i].bytes >= LARGE_BYTES; i++)
-        kw_cli_doctor_add(doctor, KW_FAULT_BIG_KEY, keys->rows[i].name, kw_cli_amount_bytes(size, keys->rows[i].bytes),
+        kw_cli_doctor_add(doctor, KW_FAULT_BIG_KEY, keys->rows[i].name, KW_CLI_BYTES(keys->rows[i].bytes),
                           FIND_LARGE_KEYS);
     if (memory.is_partial)
         kw_cli_line_add(&doctor->skipped,

@@ -27,11 +27,10 @@ redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool) {
 void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out) {
     long long all = kw_redis_map_int(row, "commands", 0), rejected = kw_redis_map_int(row, "refused", 0);
     long long total_us = kw_redis_map_int(row, "total_us", 0);
-    char time[KW_CLI_AMOUNT_SIZE];
     kw_str_printf(out, "%s (%s): %lld cross-slot operation%s in the last minute, now %lld per second",
                   kw_redis_map_string(row, "keys"), kw_redis_map_string(row, "state"), all, KW_CLI_PLURAL(all),
                   kw_redis_map_int(row, "per_second", 0));
-    if (total_us > 0) kw_str_printf(out, ", %s each", kw_cli_amount_time(time, (double)total_us / (double)all));
+    if (total_us > 0) kw_str_printf(out, ", %s each", KW_CLI_TIME((double)total_us / (double)all));
     if (rejected > 0) kw_str_printf(out, ", %lld rejected", rejected);
     kw_str_printf(out, ". %s", kw_redis_map_string(row, "reason"));
 }

@@ -307,7 +307,6 @@ static json_t *to_json(const struct kw_cli_memory *memory, size_t limit) {
 /* Adds a node to both the table and the array. */
 static void add_node(const struct kw_cli_pool_node *node, const char *info, struct kw_cli_table *table, json_t *array) {
     static const char *const fields[] = {"used_memory", "maxmemory", "used_memory_rss"};
-    char size[KW_CLI_AMOUNT_SIZE];
     json_t *object = json_pack("{si so}", "shard", node->shard, "address", kw_json_text(node->topo->addr));
     json_array_append_new(array, object);
     kw_cli_table_number(table, node->shard);
@@ -315,7 +314,7 @@ static void add_node(const struct kw_cli_pool_node *node, const char *info, stru
     kw_cli_table_text(table, node->topo->addr);
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
         long long bytes = kw_redis_info_number(info, fields[i]);
-        kw_cli_table_text(table, bytes > 0 ? kw_cli_amount_bytes(size, (unsigned long long)bytes) : "");
+        kw_cli_table_text(table, bytes > 0 ? KW_CLI_BYTES(bytes) : "");
         json_object_set_new(object, fields[i], info[0] != '\0' ? json_integer(bytes) : json_null());
     }
 }

@@ -465,7 +465,6 @@ static void verdict_print(const struct kw_cli_status *status, struct kw_str *out
 }
 
 static void data_print(const redisReply *nodes, struct kw_str *out) {
-    char size[KW_CLI_AMOUNT_SIZE];
     long long keys = 0, bytes = 0;
     bool is_partial = false;
     KW_REDIS_FOREACH (node, nodes) {
@@ -477,9 +476,8 @@ static void data_print(const redisReply *nodes, struct kw_str *out) {
         keys += kw_redis_map_int(node, "key_count", 0);
     }
     if (bytes == 0) return;
-    kw_str_printf(out, "memory    %s and %lld key%s on the %sprimaries\n",
-                  kw_cli_amount_bytes(size, (unsigned long long)bytes), keys, KW_CLI_PLURAL(keys),
-                  is_partial ? "reachable " : "");
+    kw_str_printf(out, "memory    %s and %lld key%s on the %sprimaries\n", KW_CLI_BYTES(bytes), keys,
+                  KW_CLI_PLURAL(keys), is_partial ? "reachable " : "");
 }
 
 static void summary_print(const struct kw_cli_status *status, struct kw_str *out) {

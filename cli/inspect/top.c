@@ -531,10 +531,9 @@ static void culprits_print(const json_t *culprits, struct kw_str *out) {
 }
 
 static void times_print(const char *where, const struct top_row *row, struct kw_str *out) {
-    char p50[KW_CLI_AMOUNT_SIZE], p99[KW_CLI_AMOUNT_SIZE];
     if (row_percentile(row, 100) == 0) return;
-    kw_str_printf(out, "; %s P50 %s, P99 %s", where, kw_cli_amount_time(p50, (double)row_percentile(row, 50)),
-                  kw_cli_amount_time(p99, (double)row_percentile(row, 99)));
+    kw_str_printf(out, "; %s P50 %s, P99 %s", where, KW_CLI_TIME(row_percentile(row, 50)),
+                  KW_CLI_TIME(row_percentile(row, 99)));
 }
 
 static void print(const struct top *top, const struct sums *sums, struct kw_str *out) {

@@ -219,7 +219,6 @@ static void progress_update(struct progress *progress, const struct kw_migration
 
 /* The nodes report nothing until a window is complete, so a large key looks like a stall. */
 static void large_keys_print(struct progress *progress, const struct kw_migration_op *op, bool terminal) {
-    char amount[KW_CLI_AMOUNT_SIZE];
     for (size_t i = 0; i < KW_CLI_LARGE_KEYS_MAX && size.large_keys[i].bytes > 0; i++) {
         const struct kw_cli_large_key *key = &size.large_keys[i];
         bool moving = kw_slot_set_has(&op->window, key->slot);
@@ -229,7 +228,7 @@ static void large_keys_print(struct progress *progress, const struct kw_migratio
         if (!moving || progress->named[i]) continue;
         progress->named[i] = true;
         (void)printf("%sMigrating the large key '%s' (%s).\n", terminal ? "\r\033[K" : "", key->name,
-                     kw_cli_amount_bytes(amount, key->bytes));
+                     KW_CLI_BYTES(key->bytes));
     }
 }
 
@@ -244,14 +243,12 @@ static uint64_t estimate_ms(const struct progress *progress, uint64_t done, uint
 }
 
 static void progress_print(const struct progress *progress, const char *text, bool terminal) {
-    char one[KW_CLI_AMOUNT_SIZE], other[KW_CLI_AMOUNT_SIZE];
     uint64_t total = progress->bytes + (uint64_t)progress->slots * SLOT_BYTES;
     uint64_t done = progress->done_bytes + (uint64_t)progress->done_slots * SLOT_BYTES;
     struct kw_str out = {0};
     if (terminal) bar_print(done, total);
     if (progress->bytes > 0)
-        kw_str_printf(&out, "%s of %s, ", kw_cli_amount_bytes(one, progress->done_bytes),
-                      kw_cli_amount_bytes(other, progress->bytes));
+        kw_str_printf(&out, "%s of %s, ", KW_CLI_BYTES(progress->done_bytes), KW_CLI_BYTES(progress->bytes));
     kw_cli_migration_describe(&out, text);
     /* The first windows are no basis for an estimate, and one that is already overdue is not shown. */
     if (done > 0 && done * 100 >= total * ESTIMATE_PERCENT) {

@@ -193,7 +193,6 @@ uint64_t kw_cli_size_bytes(const struct kw_cli_size *size, const struct kw_slot_
 
 /* Prints the longest delays, and counts the rest. */
 static void report_delays(const struct kw_cli_size *size) {
-    char amount[KW_CLI_AMOUNT_SIZE], time[KW_CLI_AMOUNT_SIZE];
     struct kw_slot_set left = {0};
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (size->slots[slot].whole_bytes || size->slots[slot].open_ms >= NOTICED_MS) kw_slot_set_add(&left, slot);
@@ -208,8 +207,8 @@ static void report_delays(const struct kw_cli_size *size) {
         if (slot->whole_bytes)
             kw_report_progress("Slot %u has a key of %s that cannot be copied in parts. All clients of both shards "
                                "will wait for about %s.",
-                               worst, kw_cli_amount_bytes(amount, slot->whole_bytes),
-                               kw_cli_amount_time(time, (double)slot->whole_bytes * 1000 / KW_MIGRATION_BYTES_PER_MS));
+                               worst, KW_CLI_BYTES(slot->whole_bytes),
+                               KW_CLI_TIME((double)slot->whole_bytes * 1000 / KW_MIGRATION_BYTES_PER_MS));
         if (slot->whole_bytes >= BULK_BYTES)
             kw_report_progress("First raise 'proto-max-bulk-len' and 'client-query-buffer-limit' above that size, and "
                                "'cluster-node-timeout' above that time.");
@@ -217,16 +216,15 @@ static void report_delays(const struct kw_cli_size *size) {
             kw_report_progress("Slot %u has %llu key%s (%s). %s scripts and multi-key commands may wait for about %s, "
                                "and fail after 'request-timeout'.",
                                worst, (unsigned long long)slot->keys, KW_CLI_PLURAL(slot->keys),
-                               kw_cli_amount_bytes(amount, slot->bytes),
+                               KW_CLI_BYTES(slot->bytes),
                                slot->has_queue ? "Its job queues will move first. If they cannot, its" : "Its",
-                               kw_cli_amount_time(time, (double)slot->open_ms * 1000));
+                               KW_CLI_TIME((double)slot->open_ms * 1000));
     }
     unsigned others = kw_slot_set_count(&left);
     if (others) kw_report_progress("%u more slot%s will cause shorter delays.", others, KW_CLI_PLURAL(others));
 }
 
 void kw_cli_size_report(const struct kw_cli_size *size) {
-    char total[KW_CLI_AMOUNT_SIZE], amount[KW_CLI_AMOUNT_SIZE];
     uint64_t bytes = kw_cli_size_bytes(size, NULL);
     unsigned uncertain = 0, in_parts = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
@@ -234,11 +232,10 @@ void kw_cli_size_report(const struct kw_cli_size *size) {
         in_parts += size->slots[slot].has_parts;
     }
     if (size->large_keys[0].bytes > 0)
-        kw_report_progress("These slots hold about %s, including the large key '%s' (%s).",
-                           kw_cli_amount_bytes(total, bytes), size->large_keys[0].name,
-                           kw_cli_amount_bytes(amount, size->large_keys[0].bytes));
+        kw_report_progress("These slots hold about %s, including the large key '%s' (%s).", KW_CLI_BYTES(bytes),
+                           size->large_keys[0].name, KW_CLI_BYTES(size->large_keys[0].bytes));
     else if (bytes > 0)
-        kw_report_progress("These slots hold about %s.", kw_cli_amount_bytes(total, bytes));
+        kw_report_progress("These slots hold about %s.", KW_CLI_BYTES(bytes));
     if (in_parts)
         kw_report_progress(
             "Large keys are copied in parts. Commands such as SPOP and LREM make their writers wait for the copy.");
