@@ -137,15 +137,11 @@ static bool add_arg(struct parser *parser, char *word) {
 static bool merge_proxy_options(struct kw_cli_context *cli) {
     static char address[KW_CLI_ADDRESS_SIZE];
     bool named = cli->host != NULL || cli->port != 0;
-    if (named && cli->meta_options.proxies != NULL) {
-        kw_report_error("Pass either --proxy, or --host and --port, not both.");
-        return false;
-    }
+    if (named && cli->meta_options.proxies != NULL)
+        return kw_report_error("Pass either --proxy, or --host and --port, not both.");
     if (cli->host == NULL) cli->host = "127.0.0.1";
-    if (strstr(cli->host, "://") != NULL) {
-        kw_report_error("Option --host takes only a host name or IP address. Pass a URL with --proxy.");
-        return false;
-    }
+    if (strstr(cli->host, "://") != NULL)
+        return kw_report_error("Option --host takes only a host name or IP address. Pass a URL with --proxy.");
     if (cli->port == 0) cli->port = DEFAULT_PROXY_PORT;
     if (named) cli->meta_options.proxies = kw_cli_address_format(address, cli->host, cli->port);
     return true;
@@ -189,10 +185,8 @@ static bool imply_option(struct parser *parser, char *name, char *value) {
 /* The source of an import and the target of an export have options for what their URLs can specify. */
 static bool apply_external_urls(struct parser *parser) {
     const struct kw_cli_url *source = kw_cli_url(KW_CLI_SERVER_SOURCE);
-    if (source->database != NULL && parser->has_database) {
-        kw_report_error("Pass either --db or a database in the URL, not both.");
-        return false;
-    }
+    if (source->database != NULL && parser->has_database)
+        return kw_report_error("Pass either --db or a database in the URL, not both.");
     return (source->database == NULL || imply_option(parser, "--db", source->database)) &&
            (!source->tls || imply_option(parser, "--source-tls", NULL)) &&
            (!kw_cli_url(KW_CLI_SERVER_TARGET)->tls || imply_option(parser, "--target-tls", NULL));
@@ -208,12 +202,10 @@ bool kw_cli_external_apply(const struct kw_cli_context *cli, struct kw_cli_login
         if (kw_cli_secret_read(cli->external.password_file, password) != 0) return false;
         login->password = password;
     }
-    if (login->user != NULL && login->password == NULL) {
-        kw_report_error("The %s's user requires a password. Set '%s-password' in the credentials file, or pass "
-                        "--%s-password-file.",
-                        role, role, role);
-        return false;
-    }
+    if (login->user != NULL && login->password == NULL)
+        return kw_report_error(
+            "The %s's user requires a password. Set '%s-password' in the credentials file, or pass --%s-password-file.",
+            role, role, role);
     if (tls->enabled) {
         login->peer = KW_TLS_EXTERNAL;
         return kw_cli_tls_start_external(tls);
@@ -255,10 +247,8 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
     }
     kw_cli.args[kw_cli.arg_count] = NULL;
     if (command->run == NULL) return print_help(parser, KW_EXIT_USAGE);
-    if (kw_cli.dry_run && command->interrupted == NULL) {
-        kw_report_error("The command `keyway-cli %s` has no option --dry-run.", kw_cli.command);
-        return KW_EXIT_USAGE;
-    }
+    if (kw_cli.dry_run && command->interrupted == NULL)
+        return KW_FAIL(KW_EXIT_USAGE, "The command `keyway-cli %s` has no option --dry-run.", kw_cli.command);
     if (kw_cli.arg_count < command->min_args || kw_cli.arg_count > command->max_args) return report_arg_count(command);
     if (!command->offline && !(apply_external_urls(parser) && select_cluster(&kw_cli))) return KW_EXIT_USAGE;
     if (command->check != NULL && !run_check(command, &kw_cli)) return KW_EXIT_USAGE;

@@ -21,10 +21,9 @@ static const struct kw_cli_option options[] = {
 static int show(struct kw_cli_context *cli, const char *stored) {
     unsigned slot = kw_slot_of_key(stored, strlen(stored));
     int owner = cli->pool.topology->owner[slot];
-    if (owner < 0) {
-        kw_report_error("The key belongs to slot %u, which no shard owns. Run `keyway-cli doctor`.", slot);
-        return KW_EXIT_FAILED;
-    }
+    if (owner < 0)
+        return KW_FAIL(KW_EXIT_FAILED, "The key belongs to slot %u, which no shard owns. Run `keyway-cli doctor`.",
+                       slot);
     struct kw_cli_pool_node *node = &cli->pool.nodes[owner];
     redisReply *reply = kw_cli_pool_node_command(node, "TYPE %s", stored);
     const char *type = kw_redis_text(reply);

@@ -73,9 +73,8 @@ char *kw_cli_args_value(int argc, char **argv, int *at, const char *name, const 
     else if (*at + 1 < argc && strncmp(argv[*at + 1], "--", 2) != 0)
         value = argv[++*at];
     if (value != NULL && value[0] != '\0') return value;
-    kw_report_error("Option --%s requires a %svalue: --%s%s%s.", name, value != NULL ? "non-empty " : "", name,
-                    placeholder != NULL ? " " : "=", placeholder != NULL ? placeholder : "yes");
-    return NULL;
+    return KW_FAIL(NULL, "Option --%s requires a %svalue: --%s%s%s.", name, value != NULL ? "non-empty " : "", name,
+                   placeholder != NULL ? " " : "=", placeholder != NULL ? placeholder : "yes");
 }
 
 /* Parses a duration into a multiple of `unit_us`. A bare number is a multiple of `bare_us`. */

@@ -163,16 +163,13 @@ static bool cluster_up(struct kw_cli_local_state *state, struct started *started
 
 static int up(struct kw_cli_context *cli KW_UNUSED) {
     struct kw_cli_local_state state = {0};
-    if (request.shards * (1 + request.replicas) > KW_CLI_LOCAL_NODES_MAX) {
-        kw_report_error("Too many nodes: --shards %u with --replicas %u exceeds the limit of %d Redis nodes.",
-                        request.shards, request.replicas, KW_CLI_LOCAL_NODES_MAX);
-        return KW_EXIT_USAGE;
-    }
+    if (request.shards * (1 + request.replicas) > KW_CLI_LOCAL_NODES_MAX)
+        return KW_FAIL(KW_EXIT_USAGE,
+                       "Too many nodes: --shards %u with --replicas %u exceeds the limit of %d Redis nodes.",
+                       request.shards, request.replicas, KW_CLI_LOCAL_NODES_MAX);
     if (!kw_cli_change("start the local cluster in %s", request.dir)) return KW_EXIT_OK;
-    if (kw_file_create_directories(request.dir, 0755) != 0 || realpath(request.dir, state.dir) == NULL) {
-        kw_report_error("Cannot create directory %s: %s.", request.dir, strerror(errno));
-        return KW_EXIT_FAILED;
-    }
+    if (kw_file_create_directories(request.dir, 0755) != 0 || realpath(request.dir, state.dir) == NULL)
+        return KW_FAIL(KW_EXIT_FAILED, "Cannot create directory %s: %s.", request.dir, strerror(errno));
     /* The proxy and the metadata nodes inherit their login. */
     const char *user = kw_cli_node_settings_login().user;
     if (user != NULL) (void)setenv(KW_CLI_USER_ENV, user, 1);
@@ -234,8 +231,7 @@ enum { ON_UP = 1, ON_DOWN = 2, ON_STATUS = 4 };
 
 static bool check_dir(const char *dir) {
     if (strlen(dir) < PATH_MAX) return true;
-    kw_report_error("--dir requires a directory path.");
-    return false;
+    return kw_report_error("--dir requires a directory path.");
 }
 
 /* This command reaches the proxy at 127.0.0.1. */
@@ -245,14 +241,13 @@ static bool check_bind(const char *addresses) {
         struct kw_arg host = {at.host, at.len};
         if (kw_arg_equals(host, "*") || kw_arg_equals(host, "0.0.0.0") || kw_arg_equals(host, "127.0.0.1")) return true;
     }
-    kw_report_error("--bind must include 127.0.0.1 or *.");
-    return false;
+    return kw_report_error("--bind must include 127.0.0.1 or *.");
 }
 
 static bool check_meta_count(const char *value KW_UNUSED) {
     if (request.meta == 0 || request.meta % 2 == 1) return true;
-    kw_report_error("--meta must be 0, 1, 3 or 5. An even number of metadata nodes does not improve fault tolerance.");
-    return false;
+    return kw_report_error(
+        "--meta must be 0, 1, 3 or 5. An even number of metadata nodes does not improve fault tolerance.");
 }
 
 static const struct kw_cli_option options[] = {

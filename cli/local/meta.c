@@ -37,12 +37,10 @@ static bool ensure_secret(const struct kw_cli_local_state *state) {
     char text[2 * SECRET_BYTES + 2];
     const char *path = kw_cli_local_path(state, KW_CLI_LOCAL_SECRET);
     if (access(path, F_OK) == 0) return true;
-    if (kw_cli_local_alive(state->metas, state->meta_count) > 0) {
-        kw_report_error("The secret file %s is missing, but the metadata nodes are still using that secret. To "
-                        "generate a new one, run `keyway-cli local down`, then `keyway-cli local up`.",
-                        path);
-        return false;
-    }
+    if (kw_cli_local_alive(state->metas, state->meta_count) > 0)
+        return kw_report_error("The secret file %s is missing, but the metadata nodes are still using that secret. To "
+                               "generate a new one, run `keyway-cli local down`, then `keyway-cli local up`.",
+                               path);
     kw_random_hex(text, sizeof(text) - 1);
     text[sizeof(text) - 2] = '\n';
     return kw_cli_local_private_write(path, text, sizeof(text) - 1);
@@ -84,10 +82,8 @@ static bool meta_start(struct kw_cli_local_state *state, unsigned index, char *p
     char *argv[] = {program, "meta.conf", NULL};
     (void)snprintf(dir, sizeof(dir), "%s", kw_cli_local_meta_path(state, index, ""));
     if ((mkdir(dir, 0700) != 0 && errno != EEXIST) ||
-        (mkdir(kw_cli_local_meta_path(state, index, "data"), 0700) != 0 && errno != EEXIST)) {
-        kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
-        return false;
-    }
+        (mkdir(kw_cli_local_meta_path(state, index, "data"), 0700) != 0 && errno != EEXIST))
+        return kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
     return conf_write(state, index) && kw_cli_local_run(state, &state->metas[index].process, argv, dir, LOG);
 }
 
@@ -107,11 +103,10 @@ static bool check_lost_data(const struct kw_cli_local_state *state) {
         lost++;
     }
     if (lost == 0 || state->meta_count - lost > state->meta_count / 2) return true;
-    kw_report_error(
+    return kw_report_error(
         "Cannot start the metadata service: only %u of %u metadata nodes have their data, which is not a majority. "
         "Restore the data directories, or delete the cluster with `keyway-cli local down --wipe`.",
         state->meta_count - lost, state->meta_count);
-    return false;
 }
 
 bool kw_cli_local_metas_check(const struct kw_cli_local_state *state) {

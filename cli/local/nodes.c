@@ -83,10 +83,8 @@ static bool node_table_repair(const char *path) {
 
 static bool node_start(struct kw_cli_local_state *state, unsigned index, unsigned version) {
     const char *dir = kw_cli_local_node_path(state, index, "");
-    if (mkdir(dir, 0755) != 0 && errno != EEXIST) {
-        kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
-        return false;
-    }
+    if (mkdir(dir, 0755) != 0 && errno != EEXIST)
+        return kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
     if (!conf_write(state, index, version)) return false;
     if (!node_table_repair(kw_cli_local_node_path(state, index, "nodes.conf"))) return false;
 

@@ -48,8 +48,7 @@ static bool program_absolute(const char *path, char out[PATH_MAX]) {
 static bool server_find(const char *name, char out[PATH_MAX]) {
     if (strchr(name, '/') != NULL) {
         if (program_usable(name) && program_absolute(name, out)) return true;
-        kw_report_error("'%s' is not an executable file. Check the value of --server.", name);
-        return false;
+        return kw_report_error("'%s' is not an executable file. Check the value of --server.", name);
     }
     const char *path = getenv("PATH");
     for (const char *at = path; at != NULL && *at != '\0';) {
@@ -60,10 +59,9 @@ static bool server_find(const char *name, char out[PATH_MAX]) {
         }
         at += len + (at[len] == ':');
     }
-    kw_report_error(
+    return kw_report_error(
         "Cannot find '%s' in PATH. Install it with `apt install %s`, or choose another server with --server.", name,
         name);
-    return false;
 }
 
 /* ---- Ports */
@@ -123,8 +121,7 @@ static bool ports_assign(const struct kw_cli_local_state *state, struct kw_cli_l
         if (kw_port_is_free(port) && kw_port_is_free(bus)) nodes[taken++].port = port;
     }
     if (taken == count) return true;
-    kw_report_error("Cannot find enough free ports for the %s (%u needed).", what, count);
-    return false;
+    return kw_report_error("Cannot find enough free ports for the %s (%u needed).", what, count);
 }
 
 static bool meta_ports_choose(struct kw_cli_local_state *state) {
@@ -134,10 +131,8 @@ static bool meta_ports_choose(struct kw_cli_local_state *state) {
 
 bool kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count) {
     KW_ASSERT(state->formed); /* until then, they would become replicas */
-    if (state->node_count + count > KW_CLI_LOCAL_NODES_MAX) {
-        kw_report_error("Too many nodes: --spares exceeds the limit of %d Redis nodes.", KW_CLI_LOCAL_NODES_MAX);
-        return false;
-    }
+    if (state->node_count + count > KW_CLI_LOCAL_NODES_MAX)
+        return kw_report_error("Too many nodes: --spares exceeds the limit of %d Redis nodes.", KW_CLI_LOCAL_NODES_MAX);
     state->node_count += count;
     return ports_assign(state, state->nodes + state->node_count - count, count, "spare nodes") &&
            kw_cli_local_state_save(state) == 0;
@@ -163,17 +158,13 @@ static bool create_state(struct kw_cli_local_state *state, const struct kw_cli_l
 
 /* Changes the port of a stopped proxy. */
 static bool proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
-    if (kw_process_alive(&state->proxy)) {
-        kw_report_error(
+    if (kw_process_alive(&state->proxy))
+        return kw_report_error(
             "The proxy in %s is already running on port %u. To change the port, run `keyway-cli local down` first.",
             state->dir, (unsigned)state->proxy_port);
-        return false;
-    }
-    if (is_reserved(state, port)) {
-        kw_report_error("Port %u is reserved for a node of this cluster. Choose another port with --port.",
-                        (unsigned)port);
-        return false;
-    }
+    if (is_reserved(state, port))
+        return kw_report_error("Port %u is reserved for a node of this cluster. Choose another port with --port.",
+                               (unsigned)port);
     state->proxy_port = port;
     return true;
 }
@@ -184,11 +175,10 @@ static bool proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
  */
 static bool metas_add(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     if (!options->meta_given || options->meta == state->meta_count) return true;
-    if (state->meta_count > 0) {
-        kw_report_error("The cluster in %s was created with %u metadata node%s. Omit --meta to start it. " START_OVER,
-                        state->dir, state->meta_count, KW_CLI_PLURAL(state->meta_count));
-        return false;
-    }
+    if (state->meta_count > 0)
+        return kw_report_error(
+            "The cluster in %s was created with %u metadata node%s. Omit --meta to start it. " START_OVER, state->dir,
+            state->meta_count, KW_CLI_PLURAL(state->meta_count));
     if (kw_process_alive(&state->proxy) || kw_cli_local_alive(state->nodes, state->node_count) > 0) {
         (void)printf("This cluster is running without metadata nodes. To add them, run `keyway-cli local down`, then "
                      "`keyway-cli local up --meta %u`.\n",
@@ -203,24 +193,20 @@ static bool metas_add(struct kw_cli_local_state *state, const struct kw_cli_loca
 /* Validates the options against the saved state. */
 static bool state_match(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     if ((options->shards_given && options->shards != state->shards) ||
-        (options->replicas_given && options->replicas != state->replicas)) {
-        kw_report_error("The cluster in %s was created with %u shard%s and %u replica%s per shard. Omit --shards and "
-                        "--replicas to start it. " START_OVER,
-                        state->dir, state->shards, KW_CLI_PLURAL(state->shards), state->replicas,
-                        KW_CLI_PLURAL(state->replicas));
-        return false;
-    }
+        (options->replicas_given && options->replicas != state->replicas))
+        return kw_report_error("The cluster in %s was created with %u shard%s and %u replica%s per shard. Omit "
+                               "--shards and --replicas to start it. " START_OVER,
+                               state->dir, state->shards, KW_CLI_PLURAL(state->shards), state->replicas,
+                               KW_CLI_PLURAL(state->replicas));
     char server[PATH_MAX];
     if (options->server != NULL) {
         if (!server_find(options->server, server)) return false;
-        if (strcmp(server, state->server) != 0) {
-            kw_report_error("The cluster in %s was created with %s, not %s. Use another --dir.", state->dir,
-                            state->server, server);
-            return false;
-        }
+        if (strcmp(server, state->server) != 0)
+            return kw_report_error("The cluster in %s was created with %s, not %s. Use another --dir.", state->dir,
+                                   state->server, server);
     } else if (access(state->server, X_OK) != 0) {
-        kw_report_error("Cannot find %s, the server that this cluster was created with. Reinstall it.", state->server);
-        return false;
+        return kw_report_error("Cannot find %s, the server that this cluster was created with. Reinstall it.",
+                               state->server);
     }
     bool other_port = options->port_given && options->port != 0 && options->port != state->proxy_port;
     return (!other_port || proxy_port_change(state, (uint16_t)options->port)) && metas_add(state, options);
@@ -233,10 +219,8 @@ bool kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_loc
     if (!state->formed && kw_cli_local_alive(state->nodes, state->node_count) == 0 &&
         kw_cli_local_alive(state->metas, state->meta_count) == 0) {
         /* An earlier `up` was interrupted before the cluster was formed, so starting over loses nothing. */
-        if (!kw_cli_local_nodes_remove(state)) {
-            kw_report_error("Cannot clean up %s: %s.", state->dir, strerror(errno));
-            return false;
-        }
+        if (!kw_cli_local_nodes_remove(state))
+            return kw_report_error("Cannot clean up %s: %s.", state->dir, strerror(errno));
         state->node_count = 0;
         return create_state(state, options);
     }

@@ -85,9 +85,8 @@ static void cluster_port_choose(struct kw_cli_local_state *state) {
 
 bool kw_cli_local_proxy_check_port(const struct kw_cli_local_state *state) {
     if (kw_port_is_free(state->proxy_port)) return true;
-    kw_report_error("Port %u is in use by another process. Choose another port with --port.",
-                    (unsigned)state->proxy_port);
-    return false;
+    return kw_report_error("Port %u is in use by another process. Choose another port with --port.",
+                           (unsigned)state->proxy_port);
 }
 
 bool kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
@@ -154,12 +153,10 @@ static bool accepts_cross_slot_writes(const struct kw_cli_local_state *state) {
 bool kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     if (state->meta_count == 0) return true;
     while (!accepts_cross_slot_writes(state)) {
-        if (kw_clock_ms() >= deadline_ms) {
-            kw_report_error("Timed out waiting for the proxy to receive the slot map. Run `keyway-cli "
-                            "status --dir %s` for the reason.",
-                            state->dir);
-            return false;
-        }
+        if (kw_clock_ms() >= deadline_ms)
+            return kw_report_error("Timed out waiting for the proxy to receive the slot map. Run `keyway-cli status "
+                                   "--dir %s` for the reason.",
+                                   state->dir);
         kw_process_pause_ms(POLL_MS);
     }
     return true;

@@ -66,13 +66,12 @@ void kw_cli_local_find_module(char path[PATH_MAX]) {
 
 bool kw_cli_local_program(const char *name, char path[PATH_MAX]) {
     char self[PATH_MAX];
-    if (!find_own_directory(self)) {
-        kw_report_error("Cannot locate %s, because the path of keyway-cli cannot be read from /proc/self/exe.", name);
-        return false;
-    }
+    if (!find_own_directory(self))
+        return kw_report_error("Cannot locate %s, because the path of keyway-cli cannot be read from /proc/self/exe.",
+                               name);
     if (snprintf(path, PATH_MAX, "%s/%s", self, name) < PATH_MAX && access(path, X_OK) == 0) return true;
-    kw_report_error("Cannot find %s in the same directory as keyway-cli (%s). Build or install it first.", name, path);
-    return false;
+    return kw_report_error("Cannot find %s in the same directory as keyway-cli (%s). Build or install it first.", name,
+                           path);
 }
 
 /* Redirects the child's I/O, waits to be released, and execs. Uses only async-signal-safe calls. */
@@ -156,9 +155,9 @@ bool kw_cli_local_private_write(const char *path, const char *text, size_t len) 
 bool kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what) {
     uint16_t taken = !kw_port_is_free(port) ? port : !kw_port_is_free(other) ? other : 0;
     if (taken == 0) return true;
-    kw_report_error("Port %u is in use by another process, but the %s on port %u needs it. Stop that process first.",
-                    (unsigned)taken, what, (unsigned)port);
-    return false;
+    return kw_report_error(
+        "Port %u is in use by another process, but the %s on port %u needs it. Stop that process first.",
+        (unsigned)taken, what, (unsigned)port);
 }
 
 static int entry_remove(const char *path, const struct stat *info KW_UNUSED, int type KW_UNUSED,
@@ -209,12 +208,10 @@ bool kw_cli_local_stop_all(struct kw_cli_local_state *state) {
     /* Stop each tier before the one that it monitors, so that none of them logs a failure. */
     if (!stop_nodes(&proxy, 1, SIGINT, &stopped, &killed) || /* SIGTERM waits for open transactions */
         !stop_nodes(state->metas, state->meta_count, SIGTERM, &stopped, &killed) ||
-        !stop_nodes(state->nodes, state->node_count, SIGTERM, &stopped, &killed)) {
-        kw_report_error(
+        !stop_nodes(state->nodes, state->node_count, SIGTERM, &stopped, &killed))
+        return kw_report_error(
             "Some processes in %s did not exit, even after SIGKILL. Run `keyway-cli local status` to list them.",
             state->dir);
-        return false;
-    }
     kw_cli_local_state_clear_pids(state);
     if (kw_cli_local_state_save(state) != 0) return false;
     if (stopped == 0)

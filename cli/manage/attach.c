@@ -232,9 +232,8 @@ int kw_cli_attach(struct kw_cli_meta_link *link, const struct kw_cli_node_list *
 
 static bool check(struct kw_cli_context *cli) {
     if (kw_cli_attach_has_address(cli)) return true;
-    kw_report_error(
+    return kw_report_error(
         "Missing node address. Run `keyway-cli attach HOST:PORT` with the address of any Redis node in the cluster.");
-    return false;
 }
 
 static int run(struct kw_cli_context *cli) {

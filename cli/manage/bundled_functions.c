@@ -27,10 +27,8 @@ bool kw_cli_library_load(redisContext *proxy, char *error, size_t error_size) {
 static int load(struct kw_cli_context *cli) {
     char why[512];
     if (!kw_cli_change("load or replace the function library on every shard")) return KW_EXIT_OK;
-    if (!kw_cli_library_load(cli->proxy, why, sizeof(why))) {
-        kw_report_error("Cannot load the function library: %s", why);
-        return KW_EXIT_FAILED;
-    }
+    if (!kw_cli_library_load(cli->proxy, why, sizeof(why)))
+        return KW_FAIL(KW_EXIT_FAILED, "Cannot load the function library: %s", why);
     (void)puts("Loaded the function library on every shard. Run `keyway-cli library list` to list its functions.");
     return KW_EXIT_OK;
 }

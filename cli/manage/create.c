@@ -159,8 +159,7 @@ static bool replicate(const struct member *member, const struct member *primary)
     char error[256];
     if (!member->is_primary) return true;
     if (kw_cli_link_succeeds(member->at.link, error, sizeof(error), "CLUSTER REPLICATE %s", primary->id)) return true;
-    kw_report_error("CLUSTER REPLICATE failed on node %s: %s", member->at.name, error);
-    return false;
+    return kw_report_error("CLUSTER REPLICATE failed on node %s: %s", member->at.name, error);
 }
 
 static bool form(struct creation *create) {
@@ -218,11 +217,9 @@ static int create_cluster(const struct kw_cli_context *cli, const struct kw_cli_
 }
 
 static bool parse_addresses(struct kw_cli_context *cli) {
-    if (!kw_cli_attach_has_address(cli)) {
-        kw_report_error(
+    if (!kw_cli_attach_has_address(cli))
+        return kw_report_error(
             "Missing node addresses. Run `keyway-cli create HOST:PORT ...` with one Redis node for each shard.");
-        return false;
-    }
     seed_count = kw_cli_attach_addresses(cli, &seeds);
     return seed_count > 0;
 }

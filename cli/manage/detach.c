@@ -52,10 +52,8 @@ static int detach(const struct kw_cli_context *cli) {
     struct kw_cli_meta_link *link = cli->meta;
     const redisReply *status = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(link, "detach");
-    if (kw_redis_map_int(status, "attached", 0) == 0) {
-        kw_report_error("Cannot detach: no cluster is attached.");
-        return KW_EXIT_FAILED;
-    }
+    if (kw_redis_map_int(status, "attached", 0) == 0)
+        return KW_FAIL(KW_EXIT_FAILED, "Cannot detach: no cluster is attached.");
     if (!cli->yes && !cli->dry_run && !confirm(status)) return KW_EXIT_FAILED;
     if (!kw_cli_change("detach the cluster and restore Redis Cluster's built-in failover")) return KW_EXIT_OK;
     const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);

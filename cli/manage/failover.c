@@ -83,8 +83,8 @@ static int report_rejection(struct kw_cli_meta_link *link, const char *primary, 
         advice = "The shard has no reachable replica to promote. Restart the primary";
     int why_len = (int)strlen(why);
     if (why_len > 0 && why[why_len - 1] == '.') why_len--;
-    kw_report_error("Failover failed, and %s is still the primary: %.*s. %s.", primary, why_len, why, advice);
-    return KW_EXIT_FAILED;
+    return KW_FAIL(KW_EXIT_FAILED, "Failover failed, and %s is still the primary: %.*s. %s.", primary, why_len, why,
+                   advice);
 }
 
 /* `took_ms` covers the entire request, so it is an upper bound on the write pause. */
@@ -128,10 +128,8 @@ static bool announce(const struct kw_cli_context *cli, const redisReply *primary
 static int fail_over(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
     const char *old = kw_redis_map_string(primary, "address");
     struct kw_cli_cluster now = {0};
-    if (cli->dry_run && to != primary && !has_reachable_replica(&cli->cluster, primary)) {
-        kw_report_error("Cannot replace %s: its shard has no reachable replica.", old);
-        return KW_EXIT_FAILED;
-    }
+    if (cli->dry_run && to != primary && !has_reachable_replica(&cli->cluster, primary))
+        return KW_FAIL(KW_EXIT_FAILED, "Cannot replace %s: its shard has no reachable replica.", old);
     if (!announce(cli, primary, to)) return KW_EXIT_OK;
     uint64_t begun_ms = kw_clock_ms();
     const redisReply *reply = send_failover(cli->meta, primary, to, cli->force);
@@ -165,11 +163,11 @@ static int run(struct kw_cli_context *cli) {
     if (primary == NULL || (replica_name != NULL && to == NULL)) return KW_EXIT_FAILED;
     if (to == NULL || ((to != primary || cli->force) && kw_cli_cluster_primary(cluster, to) == primary))
         return fail_over(cli, primary, to);
-    kw_report_error(to == primary
-                        ? "Node %s is already the primary."
-                        : "Node %s is not a replica of that shard. Run `keyway-cli status` to list the replicas.",
-                    kw_redis_map_string(to, "address"));
-    return KW_EXIT_FAILED;
+    return KW_FAIL(KW_EXIT_FAILED,
+                   to == primary
+                       ? "Node %s is already the primary."
+                       : "Node %s is not a replica of that shard. Run `keyway-cli status` to list the replicas.",
+                   kw_redis_map_string(to, "address"));
 }
 
 /* ---- Pausing */

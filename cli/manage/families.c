@@ -276,8 +276,7 @@ static void print(const redisReply *families, const redisReply *stats) {
 static int fail(const struct kw_cli_context *cli, const redisReply *reply) {
     const char *why = kw_redis_error(reply, "no response");
     if (strncmp(why, "ERR ", 4) == 0) why += 4;
-    kw_report_error("Request to proxy %s:%u failed: %s", cli->host, cli->port, why);
-    return KW_EXIT_FAILED;
+    return KW_FAIL(KW_EXIT_FAILED, "Request to proxy %s:%u failed: %s", cli->host, cli->port, why);
 }
 
 static int list(struct kw_cli_context *cli) {

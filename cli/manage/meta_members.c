@@ -30,8 +30,8 @@
 enum { FILE_MAX_BYTES = 512 * 1024 * 1024 };
 
 static int report_file_exists(const char *path) {
-    kw_report_error("File '%s' already exists. Choose another name, or pass --force to overwrite it.", path);
-    return KW_EXIT_FAILED;
+    return KW_FAIL(KW_EXIT_FAILED, "File '%s' already exists. Choose another name, or pass --force to overwrite it.",
+                   path);
 }
 
 static int backup(struct kw_cli_context *cli) {
@@ -42,15 +42,13 @@ static int backup(struct kw_cli_context *cli) {
     long long index = kw_redis_map_int(status, "applied_index", 0);
     const redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
     if (image == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
-    if (image->type != REDIS_REPLY_STRING || image->len == 0) {
-        kw_report_error("Cannot create the backup: metadata node %s returned an invalid response.", cli->meta->node);
-        return KW_EXIT_FAILED;
-    }
+    if (image->type != REDIS_REPLY_STRING || image->len == 0)
+        return KW_FAIL(KW_EXIT_FAILED, "Cannot create the backup: metadata node %s returned an invalid response.",
+                       cli->meta->node);
     const struct kw_file_options file = {.exclusive = !cli->force};
     if (kw_file_replace(AT_FDCWD, path, image->str, image->len, &file) != 0) {
         if (errno == EEXIST) return report_file_exists(path);
-        kw_report_error("Cannot write '%s': %s.", path, strerror(errno));
-        return KW_EXIT_FAILED;
+        return KW_FAIL(KW_EXIT_FAILED, "Cannot write '%s': %s.", path, strerror(errno));
     }
     (void)printf("Saved %s: %zu bytes, up to Raft log index %lld, from metadata node %s.\n", path, (size_t)image->len,
                  index, cli->meta->node);
@@ -168,15 +166,11 @@ static bool address_check(const char *text) {
     const char *first = strchr(close != NULL ? close : text, ':');
     const char *second = first != NULL ? strchr(first + 1, ':') : NULL;
     size_t len = second != NULL ? (size_t)(second - text) : strlen(text);
-    if (len >= ADDRESS_SIZE || strpbrk(text, ", \t\n") != NULL || first == NULL) {
-        kw_report_error("Invalid address '%s'. Use HOST:PORT or HOST:PORT:RAFTPORT, and put an IPv6 host in brackets.",
-                        text);
-        return false;
-    }
-    if (kw_seeds_parse(NULL, KW_CLI_TEXT("%.*s", (int)len, text), why, sizeof(why)) < 0) {
-        kw_report_error("Invalid address '%s': %s", text, why);
-        return false;
-    }
+    if (len >= ADDRESS_SIZE || strpbrk(text, ", \t\n") != NULL || first == NULL)
+        return kw_report_error(
+            "Invalid address '%s'. Use HOST:PORT or HOST:PORT:RAFTPORT, and put an IPv6 host in brackets.", text);
+    if (kw_seeds_parse(NULL, KW_CLI_TEXT("%.*s", (int)len, text), why, sizeof(why)) < 0)
+        return kw_report_error("Invalid address '%s': %s", text, why);
     return second == NULL || kw_cli_args_number("RAFTPORT", second + 1, 1, UINT16_MAX, &port);
 }
 

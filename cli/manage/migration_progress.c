@@ -122,8 +122,7 @@ static bool plan_is_accepted(const struct kw_cli_context *cli) {
     (void)fputs("Migrate these slots? [y/N] ", stdout);
     (void)fflush(stdout);
     if (fgets(answer, sizeof(answer), stdin) != NULL && (answer[0] == 'y' || answer[0] == 'Y')) return true;
-    kw_report_error("Canceled. No slots were migrated.");
-    return false;
+    return kw_report_error("Canceled. No slots were migrated.");
 }
 
 /* ---- Progress */

@@ -74,10 +74,9 @@ static bool version_check(const struct addition *add, const char *info, const ch
     static const char *const fields[] = {"redis_version", "valkey_version"};
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
         if (version_of(info, fields[i]) >= version_of(primary_info, fields[i])) continue;
-        kw_report_error("Node %s runs an older server version than the primary (see %s in INFO), so it may be unable "
-                        "to replicate. Install the same version or a newer one.",
-                        add->node.name, fields[i]);
-        return false;
+        return kw_report_error("Node %s runs an older server version than the primary (see %s in INFO), so it may be "
+                               "unable to replicate. Install the same version or a newer one.",
+                               add->node.name, fields[i]);
     }
     return true;
 }
@@ -116,12 +115,10 @@ out:
 }
 
 static bool check_host(const struct addition *add, const struct kw_cli_redis_node *primary) {
-    if (kw_host_is_loopback(add->node.host) && !kw_host_is_loopback(primary->host)) {
-        kw_report_error(
+    if (kw_host_is_loopback(add->node.host) && !kw_host_is_loopback(primary->host))
+        return kw_report_error(
             "The other nodes cannot reach the loopback address %s. Pass the node's address on the cluster's network.",
             add->node.name);
-        return false;
-    }
     if (!kw_host_is_loopback(primary->host) && strcmp(add->node.host, primary->host) == 0)
         kw_report_error(
             "Warning: Node %s is on the same host as its primary %s. If that host fails, the shard loses both nodes.",
@@ -188,12 +185,11 @@ static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) 
     kw_cli_warn_versions(add->node.name, info);
     /* A new shard has keys before it has slots, while the first ones are migrating. */
     bool is_member = kw_cli_cluster_by_id(&add->cluster, add->id) != NULL;
-    if (strstr(info, "\ndb0:") != NULL && !(is_member && add->primary == NULL)) {
-        kw_report_error("Node %s contains keys, but new nodes must be empty. %s", add->node.name,
-                        is_member ? "It is already in this cluster, and may be receiving slots. Pass another node."
-                                  : "If you do not need its data, run `FLUSHALL` on it.");
-        return false;
-    }
+    if (strstr(info, "\ndb0:") != NULL && !(is_member && add->primary == NULL))
+        return kw_report_error("Node %s contains keys, but new nodes must be empty. %s", add->node.name,
+                               is_member
+                                   ? "It is already in this cluster, and may be receiving slots. Pass another node."
+                                   : "If you do not need its data, run `FLUSHALL` on it.");
     return kw_cli_require_module(add->node.name, info) && (add->primary == NULL || check_against_primary(add, info)) &&
            check_access(add, link);
 }
@@ -239,10 +235,8 @@ static bool start_replication(const struct addition *add) {
     char error[256];
     while (!kw_cli_link_succeeds(add->node.link, error, sizeof(error), "CLUSTER REPLICATE %s",
                                  kw_redis_map_string(add->primary, "id"))) {
-        if (strstr(error, "Unknown node") == NULL) {
-            kw_report_error("CLUSTER REPLICATE failed on node %s: %s", add->node.name, error);
-            return false;
-        }
+        if (strstr(error, "Unknown node") == NULL)
+            return kw_report_error("CLUSTER REPLICATE failed on node %s: %s", add->node.name, error);
         if (!kw_cli_node_wait(add->deadline_ms, add->node.name, "to discover its primary")) return false;
     }
     return true;
@@ -365,10 +359,9 @@ static bool is_unambiguous(const struct kw_cli_cluster *cluster, const redisRepl
     if (kw_cli_cluster_by_id(cluster, name) == node) return true;
     KW_REDIS_FOREACH (other, cluster->nodes) {
         if (other == node || strcmp(kw_redis_map_string(other, "address"), address) != 0) continue;
-        kw_report_error("Cannot remove node %s: nodes %.8s and %.8s are both listed at that address. Pass the ID "
-                        "instead. Run `keyway-cli status` to see which one is unreachable.",
-                        address, kw_redis_map_string(node, "id"), kw_redis_map_string(other, "id"));
-        return false;
+        return kw_report_error("Cannot remove node %s: nodes %.8s and %.8s are both listed at that address. Pass the "
+                               "ID instead. Run `keyway-cli status` to see which one is unreachable.",
+                               address, kw_redis_map_string(node, "id"), kw_redis_map_string(other, "id"));
     }
     return true;
 }
@@ -377,24 +370,19 @@ static bool can_remove(const struct kw_cli_cluster *cluster, const redisReply *n
     const char *address = kw_redis_map_string(node, "address");
     long long slots = kw_redis_map_int(node, "slots", 0);
     const redisReply *primary = kw_cli_cluster_primary(cluster, node);
-    if (slots > 0) {
-        kw_report_error("Cannot remove node %s: it is a primary with %lld slot%s. Promote one of its replicas with "
-                        "`keyway-cli failover %s`, or migrate its slots first.",
-                        address, slots, KW_CLI_PLURAL(slots), address);
-        return false;
-    }
+    if (slots > 0)
+        return kw_report_error("Cannot remove node %s: it is a primary with %lld slot%s. Promote one of its replicas "
+                               "with `keyway-cli failover %s`, or migrate its slots first.",
+                               address, slots, KW_CLI_PLURAL(slots), address);
     const redisReply *replica = kw_cli_cluster_replica_of(cluster, node);
-    if (replica != NULL) {
-        kw_report_error("Node %s is still a replica of %s. Remove the replica first, or remove both with `keyway-cli "
-                        "shard remove`.",
-                        kw_redis_map_string(replica, "address"), address);
-        return false;
-    }
+    if (replica != NULL)
+        return kw_report_error("Node %s is still a replica of %s. Remove the replica first, or remove both with "
+                               "`keyway-cli shard remove`.",
+                               kw_redis_map_string(replica, "address"), address);
     if (yes || primary == node || primary == NULL || count_other_replicas(cluster, node) > 0) return true;
-    kw_report_error(
+    return kw_report_error(
         "Node %s is the last replica of %s. Without it, the shard cannot fail over. Pass --yes to remove it anyway.",
         address, kw_redis_map_string(primary, "address"));
-    return false;
 }
 
 /* Returns true if any node accepts the credentials. Otherwise, retrying would not help. */
@@ -409,8 +397,8 @@ static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli
         kw_cli_redis_node_close(&node);
         if (responded) return true;
     }
-    kw_report_error("Cannot remove the node: no Redis node in the cluster is accessible. Run `keyway-cli status`.");
-    return false;
+    return kw_report_error(
+        "Cannot remove the node: no Redis node in the cluster is accessible. Run `keyway-cli status`.");
 }
 
 /* ---- Removal */
@@ -492,11 +480,9 @@ static bool finish_reset(const struct kw_cli_redis_node *node) {
     char error[256];
     bool released = kw_cli_redis_node_release(node);
     if (kw_cli_link_succeeds(node->link, error, sizeof(error), "FLUSHALL")) return released;
-    kw_report_error(
-        "FLUSHALL failed on node %s (%s), so a restart may bring back its old keys. Empty its data directory "
-        "before you reuse it.",
-        node->name, error);
-    return false;
+    return kw_report_error("FLUSHALL failed on node %s (%s), so a restart may bring back its old keys. Empty its data "
+                           "directory before you reuse it.",
+                           node->name, error);
 }
 
 enum reset_result { RESET_FAILED, RESET_DONE, RESET_INCOMPLETE };
@@ -636,10 +622,8 @@ static bool start_rebuild(struct kw_cli_context *cli, const char *address, uint6
     for (;;) {
         const redisReply *reply =
             kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "REBUILD", address, cli->dry_run ? "DRYRUN" : NULL, NULL);
-        if (reply == NULL && cli->meta->code == KW_EPROTOCOL) {
-            kw_report_error("Cannot rebuild node %s: %s.", address, cli->meta->error);
-            return false;
-        }
+        if (reply == NULL && cli->meta->code == KW_EPROTOCOL)
+            return kw_report_error("Cannot rebuild node %s: %s.", address, cli->meta->error);
         if (!kw_cli_meta_succeeded(cli, reply)) return false;
         if (kw_redis_int(reply, 0) != 0 || cli->dry_run) return true;
         if (!kw_cli_node_wait(deadline_ms, address, "to leave the in-sync set")) return false;
@@ -705,8 +689,7 @@ bool kw_cli_node_wait(uint64_t deadline_ms, const char *address, const char *wha
         kw_process_pause_ms(KW_CLI_NODE_POLL_MS);
         return true;
     }
-    kw_report_error("Timed out waiting for node %s %s. Run the same command again to continue.", address, what);
-    return false;
+    return kw_report_error("Timed out waiting for node %s %s. Run the same command again to continue.", address, what);
 }
 
 static bool check_add(struct kw_cli_context *cli KW_UNUSED) {

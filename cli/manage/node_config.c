@@ -119,12 +119,11 @@ const struct kw_cli_option kw_cli_node_settings_options[] = {
 int kw_cli_node_settings_print(struct kw_cli_context *cli KW_UNUSED) {
     struct kw_str out = {0};
     request.version = kw_cli_node_settings_version(server);
-    if (request.version == 0) {
-        kw_report_error("Cannot read the version from `%s --version`, and the settings depend on it. Install the "
-                        "server, or pass its path with --server.",
-                        server);
-        return KW_EXIT_FAILED;
-    }
+    if (request.version == 0)
+        return KW_FAIL(KW_EXIT_FAILED,
+                       "Cannot read the version from `%s --version`, and the settings depend on it. Install the "
+                       "server, or pass its path with --server.",
+                       server);
     kw_cli_node_settings_format(&out, &request);
     bool written = fputs(out.data, stdout) != EOF && fflush(stdout) == 0;
     kw_str_deinit(&out);

@@ -50,8 +50,7 @@ static int watch(struct kw_cli_context *cli) {
 }
 
 static int report_none_running(void) {
-    kw_report_error("No slot migration is running.");
-    return KW_EXIT_FAILED;
+    return KW_FAIL(KW_EXIT_FAILED, "No slot migration is running.");
 }
 
 static int change(struct kw_cli_context *cli, const char *command, const char *state, const char *done) {

@@ -35,8 +35,8 @@ static bool is_id(const char *text) {
 static bool remove_check(struct kw_cli_context *cli) {
     struct kw_seed seed;
     if (is_id(cli->args[0]) || kw_seed_parse(cli->args[0], strlen(cli->args[0]), &seed)) return true;
-    kw_report_error("Invalid proxy '%s'. Pass an address or a full ID from `keyway-cli proxy list`.", cli->args[0]);
-    return false;
+    return kw_report_error("Invalid proxy '%s'. Pass an address or a full ID from `keyway-cli proxy list`.",
+                           cli->args[0]);
 }
 
 /* Returns true if the registered proxy may be the process that responds at its address. */
@@ -76,9 +76,9 @@ static int remove_matching(struct kw_cli_context *cli, const redisReply *proxies
         if (!matches(proxy, name)) continue;
         found = true;
         if (cli->force || !responds(proxy)) continue;
-        kw_report_error("The proxy at %s is still running and would register again. Stop it instead, or pass --force.",
-                        kw_redis_map_string(proxy, "address"));
-        return KW_EXIT_FAILED;
+        return KW_FAIL(KW_EXIT_FAILED,
+                       "The proxy at %s is still running and would register again. Stop it instead, or pass --force.",
+                       kw_redis_map_string(proxy, "address"));
     }
     if (is_id(name)) return remove_id(cli, name);
     if (!found) (void)printf("No proxy is registered at %s.\n", name);
@@ -99,10 +99,8 @@ static int remove_proxy(struct kw_cli_context *cli) {
 /* Points the command at the proxy in its first argument. */
 static bool address_check(struct kw_cli_context *cli) {
     static struct kw_seed proxy;
-    if (!kw_seed_parse(cli->args[0], strlen(cli->args[0]), &proxy)) {
-        kw_report_error("Invalid address '%s'. Use HOST:PORT, and put an IPv6 host in brackets.", cli->args[0]);
-        return false;
-    }
+    if (!kw_seed_parse(cli->args[0], strlen(cli->args[0]), &proxy))
+        return kw_report_error("Invalid address '%s'. Use HOST:PORT, and put an IPv6 host in brackets.", cli->args[0]);
     cli->host = proxy.host;
     cli->port = proxy.port;
     return true;
@@ -140,14 +138,10 @@ static struct {
 
 static bool drain_check(struct kw_cli_context *cli) {
     if (!address_check(cli)) return false;
-    if (drain_options.cancel && (drain_options.has_delay || drain_options.redirect != NULL)) {
-        kw_report_error("--cancel cannot be combined with --delay or --redirect.");
-        return false;
-    }
-    if (drain_options.redirect != NULL && strcmp(drain_options.redirect, cli->args[0]) == 0) {
-        kw_report_error("--redirect names the proxy that is being drained. Pass another address.");
-        return false;
-    }
+    if (drain_options.cancel && (drain_options.has_delay || drain_options.redirect != NULL))
+        return kw_report_error("--cancel cannot be combined with --delay or --redirect.");
+    if (drain_options.redirect != NULL && strcmp(drain_options.redirect, cli->args[0]) == 0)
+        return kw_report_error("--redirect names the proxy that is being drained. Pass another address.");
     return true;
 }
 
@@ -184,10 +178,9 @@ static int drain_report(const char *address, const redisReply *status, char last
         print_drained(address, clients);
         return KW_EXIT_OK;
     } else {
-        kw_report_error("The drain of %s did not finish: %s.", address,
-                        state[0] != '\0' ? "another command canceled it"
-                                         : kw_redis_error(status, "the proxy stopped responding"));
-        return KW_EXIT_FAILED;
+        return KW_FAIL(KW_EXIT_FAILED, "The drain of %s did not finish: %s.", address,
+                       state[0] != '\0' ? "another command canceled it"
+                                        : kw_redis_error(status, "the proxy stopped responding"));
     }
     return -1;
 }
@@ -207,10 +200,9 @@ static int drain(struct kw_cli_context *cli) {
     bool cancel = drain_options.cancel;
     if (!kw_cli_change("%s proxy %s", cancel ? "cancel the drain of" : "drain", cli->args[0])) return KW_EXIT_OK;
     if (!(cancel ? kw_cli_link_succeeds(cli->proxy, error, sizeof(error), "KEYWAY DRAIN CANCEL")
-                 : drain_start(cli, error))) {
-        kw_report_error("Cannot %s %s: %s", cancel ? "cancel the drain of" : "drain", cli->args[0], error);
-        return KW_EXIT_FAILED;
-    }
+                 : drain_start(cli, error)))
+        return KW_FAIL(KW_EXIT_FAILED, "Cannot %s %s: %s", cancel ? "cancel the drain of" : "drain", cli->args[0],
+                       error);
     if (!cancel) return drain_wait(cli);
     (void)printf("%s is in service.\n", cli->args[0]);
     return KW_EXIT_OK;

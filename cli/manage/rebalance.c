@@ -107,16 +107,12 @@ static void add_load(void *ctx, const redisReply *row) {
 static bool measure_load(struct kw_cli_node_pool *pool, struct kw_slot_costs *costs) {
     struct load load = {.costs = costs};
     unsigned missing, responded = kw_cli_hot_query(pool, NULL, "HOTSLOTS", KW_SLOT_COUNT, add_load, &load, &missing);
-    if (missing > 0 || responded == 0) {
-        kw_report_error("Cannot rebalance by load: it needs the samples of every proxy. No slots were migrated. Check "
-                        "the proxies with `keyway-cli status`. A dead proxy is listed for 30 seconds.");
-        return false;
-    }
-    if (load.samples < SAMPLES_MIN) {
-        kw_report_error("Cannot rebalance by load: the proxies are almost idle. Try again under typical load, or pass "
-                        "--by keys or --by bytes.");
-        return false;
-    }
+    if (missing > 0 || responded == 0)
+        return kw_report_error("Cannot rebalance by load: it needs the samples of every proxy. No slots were migrated. "
+                               "Check the proxies with `keyway-cli status`. A dead proxy is listed for 30 seconds.");
+    if (load.samples < SAMPLES_MIN)
+        return kw_report_error("Cannot rebalance by load: the proxies are almost idle. Try again under typical load, "
+                               "or pass --by keys or --by bytes.");
     if (load.samples < (double)pool->shard_count * SHARD_SAMPLES_PRECISE)
         kw_report_progress("The proxies have only %.0f samples, so the plan corrects only large differences in load.",
                            load.samples);
@@ -169,8 +165,7 @@ static bool parse_metric(const char *value) {
         request.by = (enum cost)i;
         return true;
     }
-    kw_report_error("Invalid --by value '%s'. Use slots, keys, bytes or load.", value);
-    return false;
+    return kw_report_error("Invalid --by value '%s'. Use slots, keys, bytes or load.", value);
 }
 
 static bool parse_weights(const char *value) {
@@ -179,12 +174,10 @@ static bool parse_weights(const char *value) {
         const char *sign = memrchr(value, '=', len);
         struct weight *weight = &request.weights[request.weight_count];
         if (sign == NULL || request.weight_count == WEIGHTS_MAX ||
-            !kw_weight_parse(sign + 1, (size_t)(value + len - sign - 1), &weight->weight)) {
-            kw_report_error(
+            !kw_weight_parse(sign + 1, (size_t)(value + len - sign - 1), &weight->weight))
+            return kw_report_error(
                 "Invalid --weights entry '%.*s'. Use SHARD=WEIGHT with weights of up to 1000, such as 1=2,3=0.5.",
                 (int)len, value);
-            return false;
-        }
         weight->name = kw_strndup(value, len);
         weight->name[sign - value] = '\0';
         weight->node = kw_cli_url_resolve(weight->name, KW_CLI_SERVER_NODE);

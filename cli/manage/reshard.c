@@ -19,10 +19,9 @@ static const struct kw_cli_option options[] = {
 
 static bool check(struct kw_cli_context *cli KW_UNUSED) {
     uint64_t slots;
-    if ((request.slots == NULL) == (request.only == NULL) || request.from == NULL || request.to == NULL) {
-        kw_report_error("`keyway-cli reshard` requires --from NODE, --to NODE, and either --slots N or --only RANGES.");
-        return false;
-    }
+    if ((request.slots == NULL) == (request.only == NULL) || request.from == NULL || request.to == NULL)
+        return kw_report_error(
+            "`keyway-cli reshard` requires --from NODE, --to NODE, and either --slots N or --only RANGES.");
     return request.slots == NULL || kw_cli_args_number("--slots", request.slots, 1, KW_SLOT_COUNT, &slots);
 }
 

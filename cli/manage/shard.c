@@ -24,12 +24,10 @@ static struct {
 } request;
 
 static bool add_replica(const char *address) {
-    if (request.replica_count == REPLICAS_MAX) {
-        kw_report_error(
+    if (request.replica_count == REPLICAS_MAX)
+        return kw_report_error(
             "Option --replica can be passed at most %d times. Add more replicas afterward with `keyway-cli node add`.",
             REPLICAS_MAX);
-        return false;
-    }
     request.replicas[request.replica_count++] = address;
     return true;
 }
@@ -73,10 +71,9 @@ static bool check_dump_formats(struct kw_cli_context *cli) {
         if (kw_redis_map_int(node, "slots", 0) == 0 || kw_redis_map_int(node, "reachable", -1) == 0) continue;
         /* The metadata service checks again before it migrates a slot. */
         if (!read_info(address, &cli->login, &existing) || kw_node_info_reads_dumps(&added, &existing)) continue;
-        kw_report_error("Cannot add %s: it cannot read the DUMP format of %s, so slots cannot be migrated to it. "
-                        "Install the same server version on it. Nothing was changed.",
-                        cli->args[0], address);
-        return false;
+        return kw_report_error("Cannot add %s: it cannot read the DUMP format of %s, so slots cannot be migrated to "
+                               "it. Install the same server version on it. Nothing was changed.",
+                               cli->args[0], address);
     }
     return true;
 }
@@ -144,11 +141,10 @@ static int remove_shard(struct kw_cli_context *cli) {
     const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, cli->args[0]);
     if (primary == NULL) return KW_EXIT_FAILED;
     bool has_slots = kw_redis_map_int(primary, "slots", 0) > 0;
-    if (has_slots && kw_redis_len(cli->cluster.shards) < 2) {
-        kw_report_error("Cannot remove the shard of %s: it is the only shard, so its slots cannot be migrated.",
-                        kw_redis_map_string(primary, "address"));
-        return KW_EXIT_FAILED;
-    }
+    if (has_slots && kw_redis_len(cli->cluster.shards) < 2)
+        return KW_FAIL(KW_EXIT_FAILED,
+                       "Cannot remove the shard of %s: it is the only shard, so its slots cannot be migrated.",
+                       kw_redis_map_string(primary, "address"));
     int code = has_slots ? rebalance(cli, kw_redis_map_string(primary, "id")) : kw_cli_migration_report_none(cli);
     return code == KW_EXIT_OK ? remove_nodes(cli, primary) : code;
 }

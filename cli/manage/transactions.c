@@ -263,10 +263,9 @@ static int retry(struct kw_cli_context *cli, struct txn *txn) {
         [UNKNOWN] = "The transaction may have taken that node down again. It is then parked again once the shard is "
                     "back. Run `keyway-cli status` and `keyway-cli transactions list`."};
     if (!kw_cli_change("run transaction %s once more, which may take a node down again", txn->id)) return KW_EXIT_OK;
-    if (!send_to_all(&cli->pool, "retry", txn->id)) {
-        kw_report_error("The transaction may still be parked. " CHECK_LIST " when all shards are available.");
-        return KW_EXIT_FAILED;
-    }
+    if (!send_to_all(&cli->pool, "retry", txn->id))
+        return KW_FAIL(KW_EXIT_FAILED,
+                       "The transaction may still be parked. " CHECK_LIST " when all shards are available.");
     enum outcome outcome = wait_for_recovery(&cli->pool, txn->id, false);
     if (outcome != FINISHED)
         kw_report_error("%s", problems[outcome]);
@@ -327,9 +326,9 @@ static int drop(struct kw_cli_node_pool *pool, const struct txn *txn) {
         reply != NULL && send_to_all(pool, "unpark", txn->id) && wait_for_recovery(pool, txn->id, true) == FINISHED;
     freeReplyObject(reply);
     if (is_released) return KW_EXIT_OK;
-    kw_report_error("Some keys may still be locked. Releasing them takes a running proxy and all shards. " CHECK_LIST
-                    ", and abort the transaction again if it is still parked.");
-    return KW_EXIT_FAILED;
+    return KW_FAIL(KW_EXIT_FAILED,
+                   "Some keys may still be locked. Releasing them takes a running proxy and all shards. " CHECK_LIST
+                   ", and abort the transaction again if it is still parked.");
 }
 
 static int abort_txn(struct kw_cli_context *cli, struct txn *txn) {
