@@ -4,7 +4,6 @@
  */
 #include "cli/doctor/doctor.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -16,7 +15,6 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cli/lib/screen.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"

@@ -2,7 +2,6 @@
  * Checks each Redis node's persistence, memory, connections, clock, version and stored settings, and that every primary
  * accepts writes and can run scripts. A setting that a node denies is listed as not checked.
  */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

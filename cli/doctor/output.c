@@ -1,9 +1,6 @@
 /* Stores, groups and prints the findings of `keyway-cli doctor`. All findings of one fault share a sentence. */
-#include <stdarg.h>
-#include <stdlib.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"
 #include "cli/doctor/doctor.h"

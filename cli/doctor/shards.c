@@ -2,7 +2,6 @@
  * Checks slot coverage, replication, the balance of slots, keys and memory across the shards, and a sample of their
  * keys.
  */
-#include <stdio.h>
 #include <string.h>
 #include <strings.h>
 

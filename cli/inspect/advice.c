@@ -7,7 +7,6 @@
 #include "cli/connect/link.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
 redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool) {

@@ -1,7 +1,6 @@
 /* Queries each proxy in turn for its hot keys or slots, and merges the rows by slot and name. */
 #include "cli/inspect/hot_samples.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,10 +1,7 @@
 /* Parses options without allocating: values point into argv. An unknown option is reported with the closest match. */
 #include "cli/lib/args.h"
 
-#include <errno.h>
 #include <inttypes.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 

@@ -16,7 +16,6 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/error.h"
 #include "base/random.h"
 #include "base/str.h"
 #include "cli/connect/target.h"

@@ -12,7 +12,6 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/error.h"
 #include "base/str.h"
 #include "cli/connect/link.h"
 #include "cli/connect/target.h"

@@ -2,7 +2,6 @@
  */
 #include "cli/manage/access_check.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"

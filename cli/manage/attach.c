@@ -14,7 +14,6 @@
 #include "cli/connect/redis_node.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/report.h"
-#include "cli/lib/screen.h"
 #include "cli/manage/access_check.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/family_learning/learner.h"

@@ -21,7 +21,6 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
 

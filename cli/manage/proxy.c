@@ -11,7 +11,6 @@
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
-#include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
 enum { ON_LIST = 1, ON_REMOVE = 2 };

@@ -8,7 +8,6 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cli/lib/screen.h"
 #include "cli/manage/migration_progress.h"
 #include "cli/manage/node.h"
 #include "cluster/nodes/node_info.h"

@@ -1,5 +1,4 @@
 /* The metrics of a metadata node. docs/reference/metrics.md lists them. */
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
