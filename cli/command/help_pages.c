@@ -557,9 +557,9 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .redis_role = "the source, if it has none of its own"},
 
     {"import verify", "Compare the source of an import with Keyway", .usage = "SOURCE [options]",
-     .description =
-         "Compares every key's value and TTL, the groups and pending entries of streams, and the "
-         "functions. It changes nothing. If the source receives writes, run it on the host of the running import.",
+     .description = "Compares every key's value and TTL, the groups and pending entries of streams, and the "
+                    "functions. It may pause writes briefly. If the source receives writes, run it on the host of the "
+                    "running import.",
      .examples = "# Check the copy after the cutover\n"
                  "keyway-cli import verify 10.0.0.5:6379 --proxy 10.0.0.1:7379",
      .redis_role = "the source, if it has none of its own",
@@ -582,7 +582,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                    "1  The export failed or is incomplete, or the cutover was already done"},
 
     {"export verify", "Compare the target of an export with Keyway", .usage = "TARGET [options]",
-     .description = "Compares the same things as `keyway-cli import verify`. It changes nothing.",
+     .description = "Compares the same things as `keyway-cli import verify`.",
      .examples = "# Check the copy after the cutover\n"
                  "keyway-cli export verify 10.0.0.5:6379 --proxy 10.0.0.1:7379",
      .exit_codes = "0  Both sides are equal\n"
