@@ -54,7 +54,9 @@ static unsigned find_empty(struct kw_import_job *job, unsigned databases) {
 /* A key can move between sources while changes are being missed, so all of them start again. */
 static void restart_if_needed(struct kw_import_job *job) {
     if (!job->needs_rescan || kw_import_failed(job)) return;
-    if (job->protects_target && find_empty(job, job->claimed) != job->claimed) {
+    /* With --switch, the operator states that the applications still use the source. */
+    bool trusts_source = job->options->switches && !job->source_restarted;
+    if (job->protects_target && !trusts_source && find_empty(job, job->claimed) != job->claimed) {
         kw_import_fail(
             job,
             "The %s must copy all keys again, because %s. It stopped instead, because a new copy would overwrite or "

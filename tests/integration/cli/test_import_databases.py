@@ -72,7 +72,7 @@ class ImportDatabases(harness.ProxyTest):
             in_database(self.source, number, "SET", "key", number)
         self.run_import(0, "--no-follow")
         in_database(self.proxy, 3, "FLUSHDB")
-        self.run_import(0, "--switch", "--overwrite")
+        self.run_import(0, "--switch")
         self.assertEqual(self.contents(self.proxy), self.contents(self.source))
 
     def test_large_key_is_copied_in_parts(self):

@@ -386,7 +386,7 @@ class Faults(Transfer, unittest.TestCase):
         self.source("INCR", "counter")
         self.assertIn("Warning: replica %s is offline" % self.replica.addr, self.run_cli(0, "--no-follow", "--skip-offline"))
         self.fail_over()
-        self.assertIn("Copying all keys again", self.run_cli(0, "--switch", "--overwrite"))
+        self.assertIn("Copying all keys again", self.run_cli(0, "--switch"))
         self.assert_equal()
 
     def test_success_waits_for_an_offline_replica(self):

@@ -169,11 +169,25 @@ class OneRun(ImportTest):
             new = self.client()
             self.assertNoErrors(new.pipeline([("SET", "a", 2), ("SET", "b", 2)]))
             self.send(cause)
-            for args in (["--no-follow"], [], ["--switch"]):
+            for args in (["--no-follow"], []):
                 self.assertRegex(self.run_cli(1, *args), "must copy all keys again, because .* add --overwrite")
                 self.assertEqual(new("MGET", "a", "b"), [b"2", b"2"])
             self.run_cli(0, "--no-follow", "--overwrite")
             self.assert_equal()
+
+    def test_switch_copies_again_after_the_backlog_overflows(self):
+        self.send("SET a 1", "CONFIG SET repl-backlog-size 16384")
+        self.run_cli(0, "--no-follow")
+        self.fill("'SET', 'a', member", 30, "x" * 20000)
+        self.assertRegex(self.run_cli(0, "--switch"), "Copying all keys again, because .*backlog holds only")
+        self.assert_equal()
+
+    def test_switch_keeps_the_copy_if_the_source_has_restarted(self):
+        self.send("SET a 1")
+        self.run_cli(0, "--no-follow")
+        self.source.restart()
+        self.assertRegex(self.run_cli(1, "--switch"), "has restarted.* add --overwrite")
+        self.assertEqual(self.client()("GET", "a"), b"1")
 
     def test_skip_verify_does_not_forget_known_differences(self):
         self.send("SET a 1")
