@@ -16,6 +16,7 @@ const char *kw_api_session_describe(const struct kw_api_session *session);
 
 /* Returns the number of bytes that are ready to be written to the socket. */
 size_t kw_api_unsent_bytes(const struct kw_api_session *session);
+bool kw_api_send_chunk(struct kw_api_session *session, struct kw_chunk *chunk);
 void kw_api_mark_dirty(struct kw_api_session *session);
 void kw_api_flush(struct kw_api *api);
 /* Queues as much of the first reply's image as the output limit allows. True when all of it has been queued. */

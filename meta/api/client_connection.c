@@ -267,11 +267,7 @@ void kw_api_mark_dirty(struct kw_api_session *session) {
     }
 }
 
-bool kw_api_send(struct kw_api_session *session, const void *bytes, size_t len) {
-    if (session->closing) return false;
-    if (len == 0) return true;
-    size_t cap = session->out.bytes + len > SHORT_SIZE ? CHUNK_SIZE : SHORT_SIZE;
-    bool ok = kw_outq_copy_try(&session->out, session->api->pool, bytes, len, cap) != NULL;
+static bool after_append(struct kw_api_session *session, bool ok) {
     if (ok && kw_api_unread_bytes(session) <= KW_API_OUTPUT_MAX) {
         kw_api_mark_dirty(session);
         return true;
@@ -283,6 +279,18 @@ bool kw_api_send(struct kw_api_session *session, const void *bytes, size_t len) 
     session->api->slow_closed += ok;
     kw_api_close_session(session);
     return false;
+}
+
+bool kw_api_send(struct kw_api_session *session, const void *bytes, size_t len) {
+    if (session->closing) return false;
+    if (len == 0) return true;
+    size_t cap = session->out.bytes + len > SHORT_SIZE ? CHUNK_SIZE : SHORT_SIZE;
+    return after_append(session, kw_outq_copy_try(&session->out, session->api->pool, bytes, len, cap) != NULL);
+}
+
+bool kw_api_send_chunk(struct kw_api_session *session, struct kw_chunk *chunk) {
+    if (session->closing) return false;
+    return after_append(session, kw_outq_add_try(&session->out, session->api->pool, chunk, 0, chunk->len) == 0);
 }
 
 bool kw_api_stream_image(struct kw_api_session *session) {

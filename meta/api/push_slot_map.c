@@ -1,6 +1,6 @@
 /*
- * Pushes the slot map to watchers. Each change is encoded once for the watchers that have the previous map, and the
- * bytes are queued in the loop iteration that applied it. A watcher that reconnects with a retained version gets
+ * Pushes the slot map to watchers. Each change is encoded once per previous map (usually one for all watchers), and the
+ * shared bytes are queued in the loop iteration that applied it. A watcher that reconnects with a retained version gets
  * only a diff.
  *
  * Watchers are also notified when one of the topics below changes, and of lock events if they subscribed to those.
@@ -33,13 +33,19 @@ enum topic {
     TOPIC_COUNT,
 };
 
+/* A push frame, without its first byte, which depends on the client's protocol. */
+struct encoded {
+    struct encoded *next;
+    struct kw_map *from;    /* owned reference; NULL for the full map */
+    struct kw_chunk *frame; /* owned reference */
+};
+
 /* The watchers, and what they were last sent. */
 struct kw_api_watchers {
     LIST_HEAD(, kw_api_session) sessions;
     struct kw_map *map, *older[MAPS_RETAINED]; /* owned references */
     unsigned older_next;
-    struct kw_str frame;       /* the last push of `map`, as for send_frame(); may be empty */
-    struct kw_map *frame_from; /* owned reference: the map that its watcher had, or NULL */
+    struct encoded *encoded; /* of `map` */
     uint64_t leader;
     uint64_t versions[TOPIC_COUNT];
     size_t record_counts[TOPIC_COUNT]; /* reveal deletions */
@@ -49,27 +55,62 @@ struct kw_api_watchers {
     struct kw_str lock_events; /* RESP3 pushes that are not sent yet */
 };
 
-/* Returns the push (borrowed) for a watcher that has the map `from` or NULL. */
-static const struct kw_str *frame_for(struct kw_api_watchers *watchers, struct kw_map *from) {
-    struct kw_str bytes = {0}, *frame = &watchers->frame;
-    if (frame->len > 0 && watchers->frame_from == from) return frame;
-    kw_map_unref(watchers->frame_from);
-    watchers->frame_from = from ? kw_map_ref(from) : NULL;
-    bool diff = from && kw_map_diff(&bytes, from, watchers->map);
-    if (!diff) kw_map_encode(&bytes, watchers->map);
-    kw_str_clear(frame);
-    kw_str_append_text(frame, "5\r\n");
-    kw_str_resp_text(frame, "keyway");
-    kw_str_resp_named_int(frame, "map", (long long)watchers->map->version);
-    kw_api_pair_bulk(frame, diff ? "diff" : "full", bytes.data, bytes.len);
+static void encoded_drop(struct kw_api_watchers *watchers) {
+    while (watchers->encoded) {
+        struct encoded *entry = watchers->encoded;
+        watchers->encoded = entry->next;
+        kw_map_unref(entry->from);
+        kw_chunk_unref(entry->frame);
+        kw_free(entry);
+    }
+}
+
+static struct kw_chunk *chunk_of(struct kw_api *api, const struct kw_str *frame) {
+    struct kw_chunk *chunk = kw_chunk_new_try(api->pool, frame->len);
+    if (!chunk) return NULL;
+    memcpy(chunk->data, frame->data, frame->len);
+    chunk->len = frame->len;
+    return chunk;
+}
+
+static struct kw_chunk *encode(struct kw_api *api, struct kw_map *from) {
+    struct kw_str bytes = {0}, frame = {0};
+    bool diff = from && kw_map_diff(&bytes, from, api->watchers->map);
+    if (!diff) {
+        kw_str_clear(&bytes);
+        kw_map_encode(&bytes, api->watchers->map);
+    }
+    kw_str_append_text(&frame, "5\r\n");
+    kw_str_resp_text(&frame, "keyway");
+    kw_str_resp_text(&frame, "map");
+    kw_str_resp_int(&frame, (long long)api->watchers->map->version);
+    kw_str_resp_text(&frame, diff ? "diff" : "full");
+    kw_str_resp_bulk(&frame, bytes.data, bytes.len);
+    struct kw_chunk *chunk = chunk_of(api, &frame);
     kw_str_deinit(&bytes);
+    kw_str_deinit(&frame);
+    return chunk;
+}
+
+/* Returns the cached push (borrowed) for a watcher that has the map `from` or NULL. Returns NULL if out of memory. */
+static struct kw_chunk *frame_for(struct kw_api *api, struct kw_map *from) {
+    for (struct encoded *entry = api->watchers->encoded; entry; entry = entry->next) {
+        if (entry->from == from) return entry->frame;
+    }
+    struct kw_chunk *frame = encode(api, from);
+    if (!frame) return NULL;
+    struct encoded *entry = kw_calloc(1, sizeof(*entry));
+    /* If a diff would be longer, the frame holds the full map. It is still cached under `from`. */
+    entry->from = from ? kw_map_ref(from) : NULL;
+    entry->frame = frame;
+    entry->next = api->watchers->encoded;
+    api->watchers->encoded = entry;
     return frame;
 }
 
-/* `frame` lacks the first byte of the push, which depends on the client's protocol. */
-static void send_frame(struct kw_api_session *session, const struct kw_str *frame) {
+static void send_frame(struct kw_api_session *session, struct kw_chunk *frame) {
     if (!kw_api_send(session, session->resp >= 3 ? ">" : "*", 1)) return;
-    if (kw_api_send(session, frame->data, frame->len)) session->api->pushes++;
+    if (kw_api_send_chunk(session, frame)) session->api->pushes++;
 }
 
 /* Returns true while a reply is being streamed. A push cannot interrupt it. */
@@ -81,7 +122,11 @@ static void push_map(struct kw_api_session *session) {
     struct kw_api *api = session->api;
     session->watch.due = in_long_reply(session);
     if (session->watch.due || session->watch.sent == api->watchers->map) return;
-    const struct kw_str *frame = frame_for(api->watchers, session->watch.sent);
+    struct kw_chunk *frame = frame_for(api, session->watch.sent);
+    if (!frame) {
+        kw_api_close_session(session);
+        return;
+    }
     kw_map_unref(session->watch.sent);
     session->watch.sent = kw_map_ref(api->watchers->map);
     send_frame(session, frame);
@@ -178,7 +223,7 @@ static void publish_map(struct kw_api *api) {
         notify_followers(api);
     }
     watchers->map = kw_map_ref(map);
-    kw_str_clear(&watchers->frame);
+    encoded_drop(watchers);
     FOR_EACH_WATCHER (session, api) {
         if (!session->watch.leader_only) push_map(session);
     }
@@ -239,8 +284,7 @@ void kw_api_events(struct kw_api_call *call) {
 
 /* ---- heartbeats */
 
-/* The caller frees the result. */
-static struct kw_str heartbeat_frame(struct kw_api *api) {
+static struct kw_chunk *heartbeat_frame(struct kw_api *api) {
     struct kw_raft_node_stats stats;
     struct kw_str frame = {0};
     kw_raft_node_stats(api->raft_node, &stats);
@@ -252,15 +296,18 @@ static struct kw_str heartbeat_frame(struct kw_api *api) {
     kw_str_resp_int(&frame, (long long)stats.leader_id);
     kw_str_resp_text(&frame, kw_api_leader_address(&stats).text);
     kw_str_resp_int(&frame, (long long)stats.term);
-    return frame;
+    struct kw_chunk *chunk = chunk_of(api, &frame);
+    kw_str_deinit(&frame);
+    return chunk;
 }
 
 void kw_api_watch_heartbeat(struct kw_api *api) {
-    struct kw_str frame = heartbeat_frame(api);
+    struct kw_chunk *frame = heartbeat_frame(api);
+    if (!frame) return;
     FOR_EACH_WATCHER (session, api) {
-        if (!in_long_reply(session)) send_frame(session, &frame);
+        if (!in_long_reply(session)) send_frame(session, frame);
     }
-    kw_str_deinit(&frame);
+    kw_chunk_unref(frame);
 }
 
 void kw_api_watch_role(struct kw_api *api) {
@@ -298,8 +345,7 @@ struct kw_api_watchers *kw_api_watchers_new(void) {
 
 void kw_api_watchers_free(struct kw_api_watchers *watchers) {
     KW_ASSERT(LIST_EMPTY(&watchers->sessions));
-    kw_str_deinit(&watchers->frame);
-    kw_map_unref(watchers->frame_from);
+    encoded_drop(watchers);
     kw_str_deinit(&watchers->lock_events);
     kw_map_unref(watchers->map);
     for (unsigned i = 0; i < MAPS_RETAINED; i++) kw_map_unref(watchers->older[i]);
@@ -307,10 +353,10 @@ void kw_api_watchers_free(struct kw_api_watchers *watchers) {
 }
 
 static void push_heartbeat(struct kw_api_session *session) {
-    if (session->closing) return;
-    struct kw_str frame = heartbeat_frame(session->api);
-    send_frame(session, &frame);
-    kw_str_deinit(&frame);
+    struct kw_chunk *alive = session->closing ? NULL : heartbeat_frame(session->api);
+    if (!alive) return;
+    send_frame(session, alive);
+    kw_chunk_unref(alive);
 }
 
 /* Sends the reply in call->out ahead of all pushes, and subscribes the session. Returns false if it was closed. */
