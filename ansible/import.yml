@@ -2,7 +2,7 @@
 #   ansible-playbook import.yml -e source=10.0.0.5:6379
 # To cut over, add -e switch=yes. That makes the source read-only, so point its clients at Keyway afterward.
 # Optional variables: source_user, keyway_source_password, source_tls, source_cacert, and db and into to copy only one database.
-# If the import asks for --overwrite, and no application has written to Keyway, add -e overwrite=yes.
+# To pass --overwrite when the import asks for it, add -e overwrite=yes.
 # Put keyway_source_password in a file and pass -e @FILE, because other users can see your command line.
 # If the import is interrupted, run the same command again to resume. See docs/migrate/from-redis.md.
 - name: Import data from a Redis server

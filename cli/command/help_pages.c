@@ -582,7 +582,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                    "1  The export failed or is incomplete, or the cutover was already done"},
 
     {"export verify", "Compare the target of an export with Keyway", .usage = "TARGET [options]",
-     .description = "Compares the same things as `keyway-cli import verify`.",
+     .description = "Works like `keyway-cli import verify`, and may pause writes briefly.",
      .examples = "# Check the copy after the cutover\n"
                  "keyway-cli export verify 10.0.0.5:6379 --proxy 10.0.0.1:7379",
      .exit_codes = "0  Both sides are equal\n"

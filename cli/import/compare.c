@@ -201,7 +201,9 @@ static bool strings_equal(struct kw_import_key *key, struct pair *pair) {
  * shrinks by as many. The parts overlap to make up for it. A part that leaves a gap does not count.
  */
 static bool lists_equal(struct kw_import_key *key, struct pair *pair) {
-    for (long long compared = 0, overlap = 0, previous = 0; overlap <= OVERLAP_MAX;) {
+    enum { OVERLAP_BYTES_MAX = 4 << 20 };
+    long long compared = 0, overlap = 0, previous = 0, element_bytes = 0;
+    while (overlap <= OVERLAP_MAX && overlap * element_bytes <= OVERLAP_BYTES_MAX) {
         long long first = compared > overlap ? compared - overlap : 0;
         SEND(key, "LLEN %b", 0);
         SEND(key, "LRANGE %b %lld %lld", first, compared + overlap + PART - 1);
@@ -216,6 +218,11 @@ static bool lists_equal(struct kw_import_key *key, struct pair *pair) {
         if (first <= compared) compared = first + (long long)kw_redis_len(pair->source);
         if (compared >= length) return true;
         if (removed > overlap) overlap = 2 * removed;
+        size_t bytes = 0;
+        KW_REDIS_FOREACH (element, pair->source) {
+            bytes += element->len;
+        }
+        element_bytes = (long long)(bytes / (kw_redis_len(pair->source) + 1));
     }
     add_doubt(key, KW_IMPORT_CHANGING);
     return false;

@@ -125,7 +125,7 @@ bool kw_import_may_continue(const struct kw_import_job *job) {
 
 void kw_import_throttle(struct kw_import *import) {
     uint64_t now_us = kw_clock_us();
-    bool hurries = import->job->deadline_ms != 0 || import->changed.table.count >= KW_IMPORT_PAGE;
+    bool hurries = kw_clock_ms() < import->job->deadline_ms || import->changed.table.count >= KW_IMPORT_PAGE;
     kw_import_follow(import->job,
                      hurries || now_us >= import->resume_us ? 0 : (unsigned)((import->resume_us - now_us) / 1000));
 }

@@ -55,12 +55,13 @@ static unsigned find_empty(struct kw_import_job *job, unsigned databases) {
 static void restart_if_needed(struct kw_import_job *job) {
     if (!job->needs_rescan || kw_import_failed(job)) return;
     /* With --switch, the operator states that the applications still use the source. */
-    bool trusts_source = job->options->switches && !job->source_restarted;
+    bool trusts_source = job->options->may_recopy || job->options->overwrites ||
+                         (job->request.action == KW_IMPORT_SWITCH && !job->source_restarted);
     if (job->protects_target && !trusts_source && find_empty(job, job->claimed) != job->claimed) {
         kw_import_fail(
             job,
-            "The %s must copy all keys again, because %s. It stopped instead, because a new copy would overwrite or "
-            "delete any newer data on %s. If no application has written there, add --overwrite.",
+            "The %s must copy all keys again, because %s. It stopped instead, because a new copy would replace all "
+            "data on %s. If no application has written there, and the source still has all its data, add --overwrite.",
             job->options->noun, job->rescan_reason, job->options->target);
         return;
     }

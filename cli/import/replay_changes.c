@@ -141,7 +141,7 @@ static void send_command(struct kw_import_key *key, enum kw_import_write_kind ki
         if (adds_limit && i == 1) kw_str_append_text(&out, "$5\r\nMINID\r\n$1\r\n0\r\n");
     }
     key->size += out.len;
-    key->added += argc - 1;
+    if (!is_one_of(&argv[0], "lpop rpop ltrim lrem lset")) key->added += argc - 2 + (kind == KW_IMPORT_WRITE_PUSH);
     kw_import_write(key, kind, out.data, out.len);
     kw_str_deinit(&out);
 }
