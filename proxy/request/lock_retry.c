@@ -146,6 +146,7 @@ static void on_module_info(struct kw_link *link, struct kw_request *req, const c
 static void check_family_pause(struct kw_node *node, uint64_t now_us) {
     static const struct kw_reply_handler handler = {.reply = on_module_info, .keeps_reply = true};
     if (now_us - node->pause_checked_us < PAUSE_CHECK_US) return;
+    if (now_us - node->pause_checked_us >= RECENT_US) node->has_paused_keys = false;
     node->pause_checked_us = now_us;
     struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
     if (link) (void)kw_link_send_command(link, &handler, "INFO keyway");

@@ -469,7 +469,7 @@ static void test_rejects_changed_incarnation(void **state) {
     finish();
 }
 
-/* Misconfigured peers are rejected and counted by reason. A valid peer can still connect. */
+/* Misconfigured peers are rejected and counted. A valid peer can still connect. */
 static void test_rejects_misconfigured_peers(void **state) {
     (void)state;
     struct node b, wrong;
