@@ -380,6 +380,33 @@ static void test_members_converge(void **state KW_UNUSED) {
     kw_meta_state_free(other);
 }
 
+static void test_damaged_undo_log_is_rejected(void **state KW_UNUSED) {
+    /* The value's length, the key's length, the database, the value's type and the entry's length. */
+    static const size_t offsets[] = {0, 3, 12, 13, 14, 16, 26, 29};
+    struct kw_meta_state *meta = new_state("k"), *other = kw_meta_state_new();
+    struct kw_ptable *replies = (struct kw_ptable *)kw_meta_state_table(meta, KW_META_EMULATION_REPLIES);
+    struct kw_ptable_item item;
+    unsigned char key[8], value[128];
+    struct kw_str image = {0};
+    char why[128];
+    run(meta, "set k a px 10");
+    now_ms += 20;
+    parse_command("set k b nx px 10");
+    kw_put64(key, submit(meta, ++last_id).version);
+    assert_true(kw_ptable_get(replies, key, sizeof(key), &item));
+    memcpy(value, item.value, item.value_len);
+    unsigned char *undo = value + item.value_len - (30 + 20); /* the entries of the expiry and the write */
+    for (size_t i = 0; i < 2 * KW_ARRAY_LEN(offsets); i++) {
+        undo[offsets[i / 2]] ^= 0x20; /* the second time repairs it */
+        kw_ptable_put(replies, key, sizeof(key), value, item.value_len, item.version);
+        serialize(meta, &image);
+        assert_int_equal(kw_meta_state_load(other, image.data, image.len, why, sizeof(why)) == 0, i % 2);
+    }
+    kw_str_deinit(&image);
+    kw_meta_state_free(meta);
+    kw_meta_state_free(other);
+}
+
 static int deinit(void **state KW_UNUSED) {
     kw_str_deinit(&reply);
     return 0;
@@ -401,6 +428,7 @@ int main(void) {
         cmocka_unit_test(test_sandbox_hides_unsafe_functions),
         cmocka_unit_test(test_unused_scripts_are_evicted),
         cmocka_unit_test(test_members_converge),
+        cmocka_unit_test(test_damaged_undo_log_is_rejected),
     };
     return cmocka_run_group_tests(tests, NULL, deinit);
 }

@@ -267,7 +267,8 @@ static bool reply_is_valid(const struct kw_emulation_header *head, const struct 
     if (item->key_len != 8 || item->value_len < REPLY_HEADER) return false;
     uint64_t number = kw_get64(item->key), parts = (uint64_t)kw_get32(bytes + 13) + kw_get32(bytes + 17);
     if (number < head->first || number > head->last || parts > item->value_len - REPLY_HEADER) return false;
-    return bytes[8] == 0 || bytes[8] == 1;
+    const struct kw_arg undo = {bytes + REPLY_HEADER + parts, item->value_len - REPLY_HEADER - parts};
+    return (bytes[8] == 0 || bytes[8] == 1) && kw_emulation_undo_is_valid(undo);
 }
 
 bool kw_emulation_state_adopt(struct kw_meta_state *state) {

@@ -73,6 +73,8 @@ void kw_emulation_mark_provisional(struct kw_emulation_run *run);
 bool kw_emulation_is_provisional(const struct kw_emulation_run *run, const struct kw_arg *undo, uint64_t version);
 /* Scans the next `count` keys and deletes the expired ones. */
 void kw_emulation_expire_keys(struct kw_emulation_run *run, unsigned count);
+/* Validates an undo log of a loaded snapshot. */
+bool kw_emulation_undo_is_valid(struct kw_arg undo);
 /* Validates the keys of a loaded snapshot, and the totals in `head`. Charges the keys to their owners. */
 bool kw_emulation_keys_adopt(struct kw_meta_state *state, const struct kw_emulation_header *head);
 uint64_t kw_emulation_total_bytes(const struct kw_meta_state *state, const struct kw_emulation_header *head);

@@ -381,6 +381,21 @@ static bool key_is_valid(const struct kw_ptable_item *item, const struct kw_emul
            kw_emulation_elements_valid(value->type, &value->content);
 }
 
+bool kw_emulation_undo_is_valid(struct kw_arg undo) {
+    while (undo.len >= UNDO_HEADER) {
+        struct kw_emulation_value value;
+        bool existed = kw_get32(undo.data) != NONE;
+        size_t key_len = kw_get16(undo.data + 12), value_len = existed ? kw_get32(undo.data) : 0;
+        uint64_t len = (uint64_t)UNDO_HEADER + key_len + value_len;
+        if (key_len > KEY_MAX || len + UNDO_TRAILER > undo.len || kw_get32(undo.data + len) != len) return false;
+        const char *key = undo.data + UNDO_HEADER;
+        struct kw_ptable_item item = {key, key_len, key + key_len, value_len, kw_get64(undo.data + 4)};
+        if (existed && (!decode(&value, &item) || !key_is_valid(&item, &value))) return false;
+        undo = (struct kw_arg){undo.data + len + UNDO_TRAILER, undo.len - len - UNDO_TRAILER};
+    }
+    return undo.len == 0;
+}
+
 bool kw_emulation_keys_adopt(struct kw_meta_state *state, const struct kw_emulation_header *head) {
     struct kw_emulation_header sum = {0};
     struct kw_emulation_value value;
