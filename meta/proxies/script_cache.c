@@ -13,6 +13,7 @@
 
 #include "base/alloc.h"
 #include "base/digest.h"
+#include "base/error.h"
 #include "meta/proxies/registry.h"
 #include "meta/proxies/script_cache.h"
 
@@ -57,7 +58,9 @@ static bool find_script(const struct kw_api *api, const struct kw_arg *sha1, str
 
 static void reply_script(struct kw_api_pending *pending, const struct kw_record_result *result KW_UNUSED) {
     struct kw_ptable_item item;
-    if (find_script(pending->api, &pending->argv[0], &item)) {
+    if (!pending->api->raft_node) {
+        kw_api_raft_error(pending->api, &pending->reply, KW_ENOTLEADER);
+    } else if (find_script(pending->api, &pending->argv[0], &item)) {
         kw_str_resp_bulk(&pending->reply, item.value, item.value_len);
     } else {
         kw_str_resp_null(&pending->reply, pending->resp);
