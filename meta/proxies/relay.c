@@ -56,6 +56,7 @@ static void push_question(struct kw_api_session *session, const struct question 
 static void push_next(struct kw_api_session *session) {
     struct question *question;
     if (!session->proxy_id || !session->watch.active || uv_now(session->api->loop) < session->asked_until_ms) return;
+    if (session->head && session->head->streaming) return; /* a push cannot interrupt a reply; on_tick() retries */
     TAILQ_FOREACH(question, &state_of(session->api)->questions, entry) {
         for (size_t i = 0; i < question->target_count; i++) {
             struct target *target = &question->targets[i];

@@ -1028,11 +1028,15 @@ class SlowWatcher(MetaTest):
         admin.pipeline([("KEYWAY", "PUT", "scripts", key, b"x" * 60000) for key in keys])
         with self.watcher(node, rcvbuf=65536) as watcher:
             self.next_push(watcher, b"fence")  # the last of the initial pushes
+            self.addCleanup(admin, "KEYWAY", "PROXY", "REMOVE", "asked")
+            watcher.send(encode("KEYWAY", "PROXY", "REGISTER", "asked", "h:1", "v", 1, 0))
+            wait_until(lambda: watcher.read() == b"OK")
             sent = int(node.info("clients")["total_net_output_bytes"])
             watcher.send(encode("KEYWAY", "BACKUP"))
             wait_until(lambda: int(node.info("clients")["total_net_output_bytes"]) > sent + 60000, 15, "the backup to start")
             version = admin.ok("KEYWAY", "PUT", CONF, "a", "1")
             pushes = []
+            admin.ok("KEYWAY", "PROXY", "ASK", "other", 0, "question")  # must not interrupt the backup either
             while (reply := watcher.read()) != b"PONG":
                 if isinstance(reply, Push):
                     pushes.append(reply[1:])
