@@ -16,13 +16,18 @@ static bool parse_id(struct kw_api_call *call, const struct kw_arg *arg, uint64_
 }
 
 /* Call it on the leader, because only its member list is current. */
-static bool require_member(struct kw_api_call *call, uint64_t id) {
+static bool is_member(const struct kw_api_call *call, uint64_t id) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
     for (unsigned i = 0; i < stats.member_count; i++) {
         if (stats.members[i].peer.id == id) return true;
     }
-    return KW_API_REJECT(call->out, "NOTFOUND no metadata node has ID %llu", (unsigned long long)id);
+    return false;
+}
+
+static bool require_member(struct kw_api_call *call, uint64_t id) {
+    return is_member(call, id) ||
+           KW_API_REJECT(call->out, "NOTFOUND no metadata node has ID %llu", (unsigned long long)id);
 }
 
 /* Stored in pending->count for a leadership transfer, instead of a node ID. */
@@ -76,7 +81,7 @@ static void handle_meta_add(struct kw_api_call *call) {
     }
     if (!kw_api_require_leader(call)) return;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    if (stats.member_count >= KW_RAFT_PEERS_MAX) {
+    if (stats.member_count >= KW_RAFT_PEERS_MAX && !is_member(call, peer.id)) {
         kw_str_resp_error(call->out, "ERR the service already has the maximum of %d metadata nodes", KW_RAFT_PEERS_MAX);
         return;
     }

@@ -141,3 +141,17 @@ class DownDuringChange(MembersTest):
         follower.restart()
         self.assertEqual([m["id"] for m in follower.status()["members"]], [1, 2, 3, 4])
         self.meta.wait_leader()
+
+
+def test_interrupted_addition_of_the_ninth_member_resumes():
+    with MetaCluster(8) as meta:
+        leader, ninth = meta.leader(), meta.add_node()
+        ninth.kill()
+        with leader.raw() as c:
+            c.cmd("KEYWAY", "META", "ADD", ninth.id, ninth.full_addr)
+            wait_until(lambda: all(len(node.keyway("META", "LIST")) == 9 for node in meta.running()), 20, "the spare")
+            leader.kill()
+        ninth.start()
+        with meta.wait_leader(other_than=leader).raw() as c:
+            assert "maximum of 9" in str(c("KEYWAY", "META", "ADD", 10, "127.0.0.1:1"))
+            assert c("KEYWAY", "META", "ADD", ninth.id, ninth.full_addr) == b"OK"
