@@ -48,7 +48,9 @@ const struct kw_families *kw_api_families(const struct kw_api *api) {
 }
 
 const char *kw_api_families_alarm(const struct kw_api *api) {
-    return kw_family_mover_alarm(state_of(api)->mover);
+    const struct kw_family_mover *mover = state_of(api)->mover;
+    const char *alarm = kw_family_mover_alarm(mover);
+    return !alarm && kw_family_mover_is_waiting(mover) ? "a primary is not responding, or its replica lags" : alarm;
 }
 
 void kw_api_families_change(struct kw_api *api, const struct kw_family_request *request) {

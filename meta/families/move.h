@@ -62,6 +62,8 @@ void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_fami
 bool kw_family_mover_cancel(struct kw_family_mover *mover);
 /* Returns why the running move is stalled, or NULL. Valid for this loop iteration. `mover` may be NULL. */
 const char *kw_family_mover_alarm(const struct kw_family_mover *mover);
+/* Returns true if the running move has waited for a node for several seconds. `mover` may be NULL. */
+bool kw_family_mover_is_waiting(const struct kw_family_mover *mover);
 
 /* Returns the families (owned), or NULL if a newer version wrote them. */
 struct kw_families *kw_mover_parse(struct kw_arg lines);

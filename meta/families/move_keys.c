@@ -398,6 +398,11 @@ const char *kw_family_mover_alarm(const struct kw_family_mover *mover) {
     return is_failing && kw_clock_ms() - mover->failing_ms > ALARM_MS ? mover->alarm : NULL;
 }
 
+bool kw_family_mover_is_waiting(const struct kw_family_mover *mover) {
+    return mover && mover->step > KW_MOVER_RECORDING && mover->step < KW_MOVER_FINISHING &&
+           kw_clock_ms() - mover->sent_ms > ALARM_MS;
+}
+
 void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_family_request *fields) {
     KW_ASSERT(fields->edit && fields->done && !mover->task.closing);
     struct kw_mover_request *request = kw_calloc(1, sizeof(*request));

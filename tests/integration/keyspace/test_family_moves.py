@@ -726,6 +726,22 @@ class Crashes(MovesTest):
         self.crash_during("move", self.restart_proxy)
 
 
+class Stalls(MovesTest):
+    shards = {"primaries": 2, "replicas": 0, "node_timeout": 60000}
+
+    def test_status_shows_a_move_that_waits_for_a_node(self):
+        self.c.ok("SET", "app:1:a", 1)
+        change, node = self.start_stalled_copy(*SET, "FORCE"), self.cluster.nodes[0]
+        node.freeze()
+        try:
+            wait_until(lambda: "key family is stalled" in str(self.meta.leader().status()["warnings"]), 10, "the warning")
+        finally:
+            node.thaw()
+        self.allow_moves()
+        self.assertEqual(change.finish(), b"OK")
+        self.assertNotIn("key family is stalled", str(self.meta.leader().status()["warnings"]))
+
+
 class NewService(MovesTest):
     def test_adopts_the_families_of_the_nodes(self):
         self.fill(10)
