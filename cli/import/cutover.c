@@ -13,13 +13,14 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "cli/command/command.h"
 #include "cli/connect/link.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
 enum { SWITCH_MS = 3000 }; /* how long a cutover may pause clients before it gives up */
-enum { PAUSE_MS = 2 * SWITCH_MS, CONFIRM_MS = 2000 };
+enum { PAUSE_MS = 2 * SWITCH_MS, CONFIRM_MS = 2000, META_REPLY_MS = 1000 };
 
 /* READ_ONLY is added twice if 'min-replicas-max-lag' was 0, which disables that setting. */
 enum { READ_ONLY = KW_IMPORT_READ_ONLY, DEFAULT_LAG_S = 10 };
@@ -160,6 +161,17 @@ static bool pause_writes(struct kw_import *import) {
            kw_import_fail(import->job, "Cannot pause writes on %s (%s). " MANUAL_CUTOVER, import->address, error);
 }
 
+/* A planned failover also pauses its primary, and would lose the writes that run if that pause ends early. */
+static bool may_resume_writes(const struct kw_import_job *job) {
+    struct kw_cli_meta_link *meta = kw_cli.pool.meta;
+    if (job->options->target_is_proxy || meta == NULL) return true;
+    unsigned limit_ms = meta->limit_ms;
+    meta->limit_ms = META_REPLY_MS;
+    const redisReply *ops = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "OPS", NULL);
+    meta->limit_ms = limit_ms;
+    return ops != NULL && kw_redis_find_map(ops, "kind", "failover") == NULL;
+}
+
 /* A transaction that holds locks may have written only some of its keys. */
 static bool settle(struct kw_import_job *job, bool (*verify)(struct kw_import_job *job), uint64_t deadline_ms) {
     job->found_locks = kw_import_has_locks(job);
@@ -210,6 +222,10 @@ bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_
     uint64_t begun_ms = kw_clock_ms();
     while (paused < job->count && pause_writes(&job->sources[paused])) paused++;
     bool good = paused == job->count && make_read_only(job, check, begun_ms + SWITCH_MS);
+    if (!good && paused > 0 && !may_resume_writes(job)) {
+        kw_report_progress("Writes stay paused for up to %ds, because a failover may be in progress.", PAUSE_MS / 1000);
+        paused = 0;
+    }
     while (paused > 0) freeReplyObject(kw_cli_link_command(job->sources[--paused].source, "CLIENT UNPAUSE"));
     job->paused_ms = kw_clock_ms() - begun_ms;
     if (!good && !kw_import_failed(job)) report_postponed(job);

@@ -246,6 +246,17 @@ class ExportWithLearnedFamily(Export, TransferTest):
         self.assert_equal()
 
 
+class FailedCutover(TransferTest):
+    def test_does_not_end_the_pause_of_a_failover(self):
+        node = self.cluster.nodes[0]
+        node("ACL", "SETUSER", "keyway", "-config|set")
+        self.addCleanup(node, "ACL", "SETUSER", "keyway", "+config|set")
+        for operation in ("move copying", "failover promote"):
+            self.meta.leader().keyway("PUT", "operations", "other", operation)
+            self.assertIn("Cannot set 'min-replicas-to-write'", self.finish(self.start("export", "--switch"), 1))
+            self.assertEqual(node.calls("client|unpause"), 1, operation)
+
+
 class Import(TransferTest):
     QUEUES = [
         ("HSET", "bull:mail:meta", "opts.maxLenEvents", 10000), ("HSET", "shop:orders:meta", "version", "bullmq:5.1.0"), ("SET", "bull:old:id", 7),
