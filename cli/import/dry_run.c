@@ -109,6 +109,32 @@ static void check_target(struct kw_import_job *job) {
     kw_str_deinit(&library);
 }
 
+/* A source that rejects ACL DRYRUN itself may still allow the import. */
+static void check_permissions(struct kw_import *import, struct list *denied) {
+    static const struct {
+        const char *name, *args;
+        bool for_cutover;
+    } commands[] = {
+        {"PSYNC", "? -1", false},           {"REPLCONF", "", false},     {"CONFIG GET", "name", true},
+        {"CONFIG SET", "name value", true}, {"CLIENT PAUSE", "0", true}, {"CLIENT UNPAUSE", "", true},
+    };
+    const struct kw_import_options *options = import->job->options;
+    const char *user = options->source_login.user != NULL ? options->source_login.user : "default";
+    for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
+        const char *format = KW_CLI_TEXT("ACL DRYRUN %%s %s %s", commands[i].name, commands[i].args);
+        const redisReply *reply = kw_import_ask_source(import, import->source, format, user);
+        if (kw_redis_is(reply, REDIS_REPLY_STATUS)) continue;
+        if (!kw_redis_is(reply, REDIS_REPLY_STRING) && !kw_redis_is_error(reply, "ERR Command '")) {
+            list_add(denied, "Unknown on %s: %s", import->address, kw_redis_error(reply, "no response"));
+            return;
+        }
+        list_add(denied, "%s on %s%s", commands[i].name, import->address,
+                 commands[i].for_cutover ? ", for an automatic cutover" : "");
+        if (!commands[i].for_cutover || options->switches)
+            list_add(&found.problems, "Source %s: it does not allow %s", import->address, commands[i].name);
+    }
+}
+
 /* Returns the bytes in the slots of the primary at `address`, from lines such as "slots_0_5460:ADDRESS". */
 static unsigned long long shard_bytes(const char *info, const char *address, size_t len) {
     unsigned long long bytes = 0;
@@ -147,7 +173,7 @@ static void print_source(struct kw_import *import) {
     static const char *const names[] = {"maxmemory", "maxmemory-policy",  "appendonly", "notify-keyspace-events",
                                         "timeout",   "proto-max-bulk-len"};
     struct kw_import_job *job = import->job;
-    struct list libraries = {0}, users = {0}, settings = {0};
+    struct list libraries = {0}, users = {0}, settings = {0}, denied = {0};
     char old[VALUE_SIZE], new[VALUE_SIZE];
     const redisReply *reply = kw_import_ask_source(import, import->source, "FUNCTION LIST");
     KW_REDIS_FOREACH (library, reply) {
@@ -165,6 +191,8 @@ static void print_source(struct kw_import *import) {
     list_print(&libraries, "Function libraries");
     list_print(&users, "Users, which are not copied");
     list_print(&settings, "Settings, which are not copied");
+    for (unsigned i = 0; i < job->count; i++) check_permissions(&job->sources[i], &denied);
+    list_print(&denied, "Missing permissions for replication and the cutover");
     long long backlog = kw_redis_info_number(kw_import_source_info(import, "replication"), "repl_backlog_size");
     (void)printf("\nThe replication backlog holds %s. If more is written while the import is stopped, it copies all "
                  "keys again.\n",

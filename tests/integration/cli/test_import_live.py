@@ -282,6 +282,19 @@ class Live(Leaderboard, harness.ProxyTest):
         self.source("SET", "{db3q}reserved", 1)
         self.assertIn("Key reserved (database 3): Keyway reserves", self.run_cli(3, "--dry-run"))
 
+    def test_dry_run_checks_permissions(self):
+        self.source("ACL", "SETUSER", "default", "-config|set")
+        self.assertIn("CONFIG SET on %s, for an automatic cutover" % self.source.addr, self.run_cli(0, "--dry-run"))
+        self.assertIn("does not allow CONFIG SET", self.run_cli(3, "--dry-run", "--switch"))
+        self.source("ACL", "SETUSER", "default", "-psync")
+        self.assertIn("does not allow PSYNC", self.run_cli(3, "--dry-run"))
+        self.source("ACL", "SETUSER", "default", "-acl|dryrun")
+        self.assertIn("Unknown on %s: NOPERM" % self.source.addr, self.run_cli(0, "--dry-run"))
+        with open(os.path.join(self.directory, "renamed.conf"), "w") as file:
+            file.write("rename-command PSYNC hidden\n")
+        self.prepare({"include": file.name})
+        self.assertIn("does not allow PSYNC", self.run_cli(3, "--dry-run"))
+
     def test_functions_second_cutover_and_undo(self):
         new = self.client()
         self.addCleanup(new, "FUNCTION", "FLUSH")
