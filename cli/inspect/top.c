@@ -296,9 +296,21 @@ static void proxy_connect(struct top *top, const char *address) {
                                           sizeof(proxy->error));
 }
 
+static void source_deinit(struct top_source *source) {
+    redisFree(source->proxy.link);
+    kw_free(source->before.rows);
+    kw_free(source->delta.rows);
+}
+
+/* Drops the unreachable proxies, and adds those that are still registered again. */
 static void proxies_find(struct top *top) {
     const redisReply *list =
         top->cli->pool.meta != NULL ? kw_cli_meta_call(top->cli->pool.meta, KW_CLI_META_ANY, "PROXIES", NULL) : NULL;
+    for (size_t i = top->count; list != NULL && i-- > 0;) {
+        if (top->sources[i].shard > 0 || top->sources[i].reachable) continue;
+        source_deinit(&top->sources[i]);
+        top->sources[i] = top->sources[--top->count];
+    }
     for (size_t i = 0; i < kw_redis_len(list) && top->cli->only_proxy == NULL; i++)
         proxy_connect(top, kw_redis_map_string(kw_redis_at(list, i), "address"));
     const char *only = top->cli->only_proxy != NULL ? top->cli->only_proxy : top->cli->pool.proxy;
@@ -342,11 +354,7 @@ static bool top_open(struct top *top) {
 }
 
 static void top_close(struct top *top) {
-    for (size_t i = 0; i < top->count; i++) {
-        redisFree(top->sources[i].proxy.link);
-        kw_free(top->sources[i].before.rows);
-        kw_free(top->sources[i].delta.rows);
-    }
+    for (size_t i = 0; i < top->count; i++) source_deinit(&top->sources[i]);
     kw_free(top->sources);
 }
 

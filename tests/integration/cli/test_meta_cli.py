@@ -448,6 +448,16 @@ class Tools(AttachedTest):
         shown = self.cli("top", "--once", self.first.addr, meta=False)
         self.assertSuccess(shown, "commands per second", "SHARD", self.first.addr)
 
+    def test_top_drops_a_removed_proxy(self):
+        self.meta.leader().keyway("PROXY", "REGISTER", "gone", "127.0.0.1:1", "0.1.0", 1, 1)
+        argv = [bin_path("keyway-cli"), "top", "--json", "--meta", self.meta.addresses()[0]]
+        top = self.enterContext(subprocess.Popen(argv, stdout=subprocess.PIPE, env=dict(os.environ, KEYWAY_META_SECRET=meta_harness.SECRET)))
+        self.addCleanup(top.terminate)
+        listed = ("127.0.0.1:1" in [row["address"] for row in json.loads(line)["proxies"]] for line in top.stdout)
+        self.assertTrue(next(listed))
+        self.meta.leader().keyway("PROXY", "REMOVE", "gone")
+        wait_until(lambda: not next(listed), 20, "the proxy to disappear")
+
     def generate_traffic(self, proxy):
         self.keep_sending = True
         with proxy.client() as c:
