@@ -92,7 +92,7 @@ static long long field_number(const struct kw_session *session, enum field field
     case PSUB: return (long long)kw_pubsub_count(session, KW_TOPIC_PATTERN);
     case SSUB: return (long long)kw_pubsub_count(session, KW_TOPIC_SHARD);
     case MULTI: return kw_transaction_length(session);
-    case WATCH: return kw_watch_is_active(pipeline); /* only the node knows how many keys are watched */
+    case WATCH: return kw_watch_is_open(pipeline); /* only the node knows how many keys are watched */
     case QBUF: return (long long)kw_intake_bytes_held(session);
     case OMEM: return (long long)kw_session_output_bytes(session) + (long long)pipeline->held_bytes;
     case TOT_MEM: return (long long)sizeof(*session) + field_number(session, OMEM) + field_number(session, QBUF);

@@ -562,7 +562,7 @@ void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker) {
         sum->blocked += s->pipeline.hold || s->pipeline.blocked || s->wait_unpause;
         sum->tracking += s->pipeline.tracking;
         sum->subscribed += s->subscribed;
-        sum->watching += kw_watch_is_active(&s->pipeline);
+        sum->watching += kw_watch_is_open(&s->pipeline);
     }
     for (const struct kw_node *node = worker->nodes; node; node = node->next) {
         for (const struct kw_link *link = node->all; link; link = link->next) sum->links++;

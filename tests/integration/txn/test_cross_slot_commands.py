@@ -245,6 +245,13 @@ class Commands(ComparisonTest):
                         differences += self.compare(*watchers, multi(*body))
                         self.assertEqual(differences, [], (watches, between, body))
 
+    def test_watching_client_is_counted(self):
+        with self.proxy.client() as c:
+            for command, count in ((("WATCH", "a", "b"), 1), (("UNWATCH",), 0)):
+                c.ok(*command)
+                self.assertIn(b"watching_clients:%d" % count, c("INFO", "clients"))
+                self.assertNotIn(b" watch=%d " % (1 - count), c("CLIENT", "INFO"))
+
     def test_unwatch_and_discard(self):
         self.assertSameReplies(
             "WATCH a b", "INCR b", "UNWATCH", *multi("INCR a"), "WATCH a b", "INCR b", "MULTI", "DISCARD", *multi("INCR a", "INCR b"),
