@@ -1,5 +1,5 @@
 /*
- * `keyway-cli backup` and `keyway-cli backup verify`. A backup has the primaries fork between two cross-slot
+ * `keyway-cli backup` and its actions. A backup has the primaries fork between two cross-slot
  * transactions, saves the metadata, and downloads the RDB files. An interrupted backup has no manifest, and the next
  * run replaces it.
  */
@@ -16,6 +16,7 @@
 #include "cluster/restore.h"
 
 static unsigned timeout_s = KW_BACKUP_TIMEOUT_S;
+static bool no_record;
 
 struct backup {
     struct kw_archive archive;
@@ -106,7 +107,7 @@ static bool check_directory(struct kw_cli_context *cli) {
     if (word[0] == '\0' || word[strspn(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-")] != '\0')
         return true;
     return kw_report_error(
-        "Unknown action `backup %s`. The only action is 'verify'. To back up into a directory with that "
+        "Unknown action `backup %s`. The actions are 'verify' and 'record'. To back up into a directory with that "
         "name, pass ./%s.",
         word, word);
 }
@@ -127,7 +128,7 @@ static int run_backup(struct kw_cli_context *cli) {
     good = good && kw_download_finish(backup.download, archive->dir_fd);
     kw_download_free(backup.download);
     good = good && kw_archive_commit(archive);
-    if (good) kw_backup_record_time(cli, kw_archive_created_s(archive));
+    if (good && !no_record) kw_backup_record_time(cli, kw_archive_created_s(archive));
     if (good) print_result(cli, archive, "complete");
     kw_archive_close(archive);
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
@@ -141,12 +142,29 @@ static int run_verify(struct kw_cli_context *cli) {
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
+static int run_record(struct kw_cli_context *cli) {
+    struct kw_archive archive = KW_ARCHIVE_INIT(cli->args[0]);
+    bool good = kw_archive_open(&archive);
+    if (good && kw_cli_change("record the time of the backup in '%s'", archive.path))
+        good = kw_backup_record_time(cli, kw_archive_created_s(&archive));
+    kw_archive_close(&archive);
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
 static const struct kw_cli_option options[] = {
-    KW_BACKUP_TIMEOUT_OPTION(timeout_s), KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, {0}};
+    KW_BACKUP_TIMEOUT_OPTION(timeout_s),
+    {"no-record", NULL, "Leave the backup age metric unchanged", .flag = &no_record},
+    KW_CLI_JSON_OPTION(0),
+    KW_CLI_LOGIN_OPTION,
+    {0}};
 static const struct kw_cli_option verify_options[] = {KW_CLI_JSON_OPTION(0), {0}};
+static const struct kw_cli_option record_options[] = {{0}};
 
 static const struct kw_cli_command actions[] = {
-    {"verify", run_verify, .options = verify_options, .min_args = 1, .max_args = 1, .synopsis = "DIRECTORY"}, {0}};
+    {"verify", run_verify, .options = verify_options, .min_args = 1, .max_args = 1, .synopsis = "DIRECTORY"},
+    {"record", run_record, .options = record_options, .needs = KW_CLI_META | KW_CLI_DIRECT, .min_args = 1,
+     .max_args = 1, .synopsis = "DIRECTORY", .interrupted = KW_CLI_RUN_AGAIN},
+    {0}};
 
 const struct kw_cli_command kw_cli_command_backup = {
     .name = "backup",

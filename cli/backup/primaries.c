@@ -89,12 +89,12 @@ const char *kw_backup_read_record(struct kw_cli_context *cli, const char *table,
     return kw_cli_meta_succeeded(cli, reply) ? kw_redis_string(reply) : NULL;
 }
 
-void kw_backup_record_time(struct kw_cli_context *cli, uint64_t taken_s) {
+bool kw_backup_record_time(struct kw_cli_context *cli, uint64_t taken_s) {
     char text[24];
     (void)snprintf(text, sizeof(text), "%llu", (unsigned long long)taken_s);
-    if (kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_BACKUP_TIME_KEY, text, NULL) == NULL)
-        kw_report_error("Warning: Cannot record the time of the backup, so monitoring will not see it: %s",
-                        cli->meta->error);
+    return kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_BACKUP_TIME_KEY, text, NULL) != NULL ||
+           kw_report_error("Warning: Cannot record the time of the backup, so monitoring will not see it: %s",
+                           cli->meta->error);
 }
 
 /* ---- Slots */

@@ -61,8 +61,8 @@ bool kw_backup_ask(struct kw_backup_shards *shards, const char *command);
  */
 const char *kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key);
 
-/* Sets the Unix time from which the backup age metric counts. A failure is only a warning. */
-void kw_backup_record_time(struct kw_cli_context *cli, uint64_t taken_s);
+/* Sets the Unix time from which the backup age metric counts. Returns false after printing a warning. */
+bool kw_backup_record_time(struct kw_cli_context *cli, uint64_t taken_s);
 
 /* ---- Forking all primaries at one point in time, while their writes are paused (consistent_snapshot.c) */
 

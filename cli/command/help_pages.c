@@ -603,6 +603,11 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .examples = "# Check a backup after copying it\n"
                  "keyway-cli backup verify /var/backups/keyway/monday"},
 
+    {"backup record", "Set the backup age metric from a backup", .usage = "DIRECTORY [options]",
+     .description = "Run it after `backup --no-record`, once the backup is stored safely.",
+     .examples = "# Record an uploaded backup\n"
+                 "keyway-cli backup record /var/backups/keyway/monday"},
+
     {"restore", "Load a backup into a running cluster", .usage = "DIRECTORY [--replace] [--dry-run] [options]",
      .description = "Verifies the backup, then restores its keys, functions, users, key families and settings. The "
                     "cluster can have any number of shards. Fencing tokens continue above all earlier ones.\n\n"

@@ -111,8 +111,14 @@ def scheduled_backups():
     sudo(HOSTS[0], f"keyway-cli backup verify {remote}/{kept[1]}")
 
     # A failed upload neither deletes an earlier one nor lets the local disk fill up.
+    age = "keyway_meta_backup_age_seconds"
+    (begun,) = query("vector(time())")
+    wait_for(lambda: query(f"vector(time()) > {begun + 5}"), "the last backup to age")
     sudo(HOSTS[0], "rm /etc/keyway-rclone.conf && ! systemctl start keyway-backup")
     assert listing(local)[:-1] == kept[1:] and listing(remote) == [foreign, *kept]
+    (failed,) = query("vector(time())")
+    wait_for(lambda: query(f"min(timestamp({age})) > {failed}"), "the next scrape")
+    assert query(f"max(timestamp({age}) - {age}) < {begun + 2}"), "a failed upload has reset the backup age"
     play(SITE, "--tags", "keyway_operations", "-e", "keyway_backup_host=h2")
     assert on_all("keyway-backup.timer", "UnitFileState") == ["disabled", "enabled", ""]
     play(SITE, "--tags", "keyway_operations")

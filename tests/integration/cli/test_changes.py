@@ -119,6 +119,7 @@ class Changes(AttachedTest):
             "transactions abort": [PARKED_ID, "--yes"],
             "library load": [],
             "backup": [os.path.join(directory, "new")],
+            "backup record": [os.path.join(directory, "old")],
             "restore": [os.path.join(directory, "old"), "--replace"],
             "snapshot": [],
             "local up": ["--dir", os.path.join(directory, "local")],

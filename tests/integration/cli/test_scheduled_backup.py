@@ -48,3 +48,16 @@ class ScheduledBackupTest(AttachedTest):
         os.truncate(third / "metadata", shutil.disk_usage(directory).free)  # a sparse file
         self.addCleanup((third / "metadata").unlink)
         self.assertEqual(back_up(1, error="twice the size of the last backup"), ([], []))
+
+    def test_time_is_recorded_only_if_every_step_succeeds(self):
+        tools = pathlib.Path(harness.temp_dir("tools"))
+        (tools / "rclone").write_text('#!/bin/sh\n[ "$1" != "$FAILING" ]\n')
+        (tools / "keyway-cli").write_text('#!/bin/sh\n[ "$2" != "$FAILING" ] && exec "%s" "$@"\n' % harness.bin_path("keyway-cli"))
+        for tool in tools.iterdir():
+            tool.chmod(0o755)
+        self.meta.leader().keyway("PUT", "families", "backup-time", 1)
+        for failing in ("verify", "copy", "record", ""):
+            environment = {**os.environ, "PATH": str(tools), "FAILING": failing, "KEYWAY_META": self.meta.addresses()[0], "KEYWAY_META_SECRET": SECRET}
+            done = subprocess.run([SCRIPT, harness.temp_dir("scheduled"), "1", "offsite:"], env=environment, capture_output=True, text=True, timeout=120)
+            recorded = self.meta.leader().keyway("GET", "families", "backup-time") != b"1"
+            self.assertEqual((done.returncode, recorded), (1, False) if failing else (0, True), done.stderr)

@@ -48,7 +48,7 @@ def take_backup(directory, earlier):
     shutil.rmtree(staging, ignore_errors=True)
     if earlier:
         check_space(directory, earlier[0])
-    if run("keyway-cli", "backup", staging, "--timeout", "600") != 0 or run("keyway-cli", "backup", "verify", staging) != 0:
+    if run("keyway-cli", "backup", staging, "--no-record", "--timeout", "600") != 0 or run("keyway-cli", "backup", "verify", staging) != 0:
         shutil.rmtree(staging, ignore_errors=True)
         sys.exit("The backup failed. All earlier backups were kept. Fix the error above, then run `systemctl start keyway-backup`.")
     while (backup := directory / time.strftime("scheduled-%Y-%m-%dT%H%M%SZ", time.gmtime())).exists():
@@ -97,6 +97,8 @@ def main(directory, keep, remote):
         delete(expired)
     if remote and not uploaded:
         sys.exit(f"Cannot upload to {remote}, so the backup exists only on this host. Fix the error above, then run `systemctl start keyway-backup`.")
+    if run("keyway-cli", "backup", "record", backup) != 0:
+        sys.exit(f"The backup is complete, but monitoring does not know it. Fix the error above, then run `keyway-cli backup record {backup}`.")
 
 
 if __name__ == "__main__":
