@@ -84,6 +84,7 @@ struct kw_pipeline {
     uint8_t retry_window;     /* max retries in flight after a lock conflict */
     bool dirty : 1;           /* it is in worker->clients.dirty */
     bool needs_pass : 1;      /* retry parked requests at the end of this loop iteration */
+    bool has_retries : 1;     /* a parked request may have been sent before, so a later one can overtake it */
     bool hold : 1;            /* a request runs alone on a private link: later ones wait */
     bool borrows : 1;         /* its requests use links of their own: see kw_link_borrow() */
     bool blocked : 1;         /* it waits for keys of several slots: see txn/blocking_wait.h */

@@ -75,6 +75,7 @@ struct kw_subscribe_wait {
     enum kw_topic_kind kind;
     struct kw_membership **members; /* owned; in command order, including duplicates */
     size_t count;
+    size_t cursor; /* the index of the member that was not ready at the last check */
     uint64_t deadline_us;
     struct kw_outq early; /* messages that a node has counted the client for; they follow the reply */
     bool drops_early;     /* there were too many, so the subscriptions start with the reply */

@@ -292,9 +292,10 @@ static void wait_free(struct kw_subscribe_wait *wait) {
     kw_free(wait);
 }
 
-static bool all_ready(const struct kw_subscribe_wait *wait) {
-    for (size_t i = 0; i < wait->count; i++) {
-        for (const struct kw_membership *member = wait->members[i]; member; member = member->companion) {
+/* Runs after each confirmation. Starting where the last check stopped keeps the total cost linear. */
+static bool all_ready(struct kw_subscribe_wait *wait) {
+    for (size_t i = 0; i < wait->count; i++, wait->cursor = (wait->cursor + 1) % wait->count) {
+        for (const struct kw_membership *member = wait->members[wait->cursor]; member; member = member->companion) {
             if (member->pending && !(kw_topic_ready(member->topic) && kw_topic_counts(member->topic, member->serial)))
                 return false;
         }
@@ -455,8 +456,9 @@ void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, 
         confirm(out, kw_session_resp(session), kw_topic_verbs[kind].unsubscribe, NULL, 0,
                 confirmation_count(sub, kind));
     }
-    struct kw_table_node *node;
-    while (count == 0 && (node = kw_table_next(&sub->tables[kind], NULL))) {
+    struct kw_table_node *next = count == 0 ? kw_table_next(&sub->tables[kind], NULL) : NULL;
+    for (struct kw_table_node *node = next; node; node = next) {
+        next = kw_table_next(&sub->tables[kind], node);
         unsubscribe_one(session, kind, node->key, node->len, out);
     }
     update_subscribed(session);

@@ -115,6 +115,8 @@ void kw_dispatch_unpark(struct kw_request *req) {
 void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
     KW_ASSERT(!(req->flags & KW_REQF_INTERNAL));
     struct kw_pipeline *pipeline = req->pipeline;
+    pipeline->has_retries =
+        req->state != KW_REQ_NEW || req->reply.bytes > 0 || (pipeline->has_retries && pipeline->parked > 0);
     kw_request_set_state(req, KW_REQ_PARKED);
     req->link = NULL;
     req->retry_us = delay_us ? kw_worker_now_us(pipeline->worker) + delay_us : 0;

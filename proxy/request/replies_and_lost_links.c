@@ -128,7 +128,7 @@ static KW_INLINE void finish(struct kw_link *link, struct kw_request *req) {
     bool replicates = KW_UNLIKELY(req->flags & special) && !release_link(link, req);
     if (KW_UNLIKELY(req->pipeline && req->pipeline->parked > 0)) {
         if (req->rejected && req->pipeline->retry_window < UINT8_MAX) req->pipeline->retry_window++;
-        if (req->reply_type != '-') kw_order_note_ran(req);
+        if (req->reply_type != '-' && req->pipeline->has_retries) kw_order_note_ran(req);
     }
     kw_dispatch_remove(req);
     if (KW_UNLIKELY(replicates)) {

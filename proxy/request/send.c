@@ -49,7 +49,8 @@ static KW_NOINLINE bool held_by_multikey(const struct kw_pipeline *pipeline, con
     if (req->slot < 0) return false;
     /* Fast path: a command with 10,000 keys may have as many parts, and each one checks this. */
     const struct kw_slot_use *use = &pipeline->worker->dispatch.multikey[req->slot];
-    if ((req->flags & KW_REQF_READONLY ? use->writes : use->all) == 0) return false;
+    unsigned own = (req->flags & KW_REQF_MULTIKEY) != 0;
+    if ((req->flags & KW_REQF_READONLY ? use->writes : use->all - own) == 0) return false;
     for (const struct kw_request *at = pipeline->active_head; at && at != req; at = at->active_next) {
         bool both_read = at->flags & req->flags & KW_REQF_READONLY;
         if (at->flags & KW_REQF_MULTIKEY && at->slot == req->slot && !both_read) return true;
