@@ -10,6 +10,7 @@
  * Every trial run and submission goes through the scheduler (scheduler.h).
  */
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -101,9 +102,11 @@ static void publish(struct kw_api *api, const struct kw_emulation_reply *stored)
 /* Appends a stored RESP2 reply. Only nil needs converting for RESP3. */
 static void append_reply(struct kw_str *out, const struct kw_arg *reply, int resp) {
     for (const char *at = reply->data, *end = at + reply->len; at < end;) {
-        const char *next = (const char *)memchr(at, '\n', (size_t)(end - at)) + 1;
+        const char *newline = memchr(at, '\n', (size_t)(end - at));
+        if (!newline) return; /* only a damaged snapshot has an incomplete reply */
+        const char *next = newline + 1;
         bool nil = at[0] == '$' && at[1] == '-';
-        if (at[0] == '$' && !nil) next += kw_digits(at + 1, end) + 2;
+        if (at[0] == '$' && !nil) next += MIN((size_t)kw_digits(at + 1, end) + 2, (size_t)(end - next));
         if (nil && resp >= 3)
             kw_str_append_text(out, "_\r\n");
         else
