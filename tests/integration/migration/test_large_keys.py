@@ -27,7 +27,7 @@ class Base(harness.ProxyTest):
         pass
 
     def setUp(self):
-        self.cluster = harness.Cluster(2, 1, 15000)
+        self.cluster = harness.Cluster(2, 1, 15000, module="instrumented")
         self.addCleanup(self.cluster.stop)
         self.meta = MetaCluster(1, {"move-max-block-ms": 1, "move-max-p99-ms": 0})
         self.addCleanup(self.meta.close)
@@ -106,6 +106,7 @@ class Base(harness.ProxyTest):
 
 class Following(Base):
     @pytest.mark.core
+    @pytest.mark.asan
     def test_every_type_moves_while_it_changes(self):
         self.both(("PEXPIREAT", self.create(*large_keys.TYPES), 4000000000000), ("SET", TAG + "small", 1))
         self.start()
@@ -219,6 +220,7 @@ class Following(Base):
         self.assertEqual(listener.read()[3], b"zincr")
 
 
+@pytest.mark.asan
 class Interruptions(Base):
     def setUp(self):
         super().setUp()

@@ -22,6 +22,7 @@ def hidden_keys(nodes):
 class Replies(ComparisonTest):
     """A value of 1 KB counts as large."""
 
+    MODULE = "instrumented"
     NODE_CONFIG = {"notify-keyspace-events": "EA"}
 
     def setUp(self):
