@@ -18,7 +18,7 @@ const ports = process.argv.slice(2, 4).map(Number);
 const rounds = Number(process.argv[4] || 4);
 const only = process.argv[5];
 const CLIENTS = 5;
-const LEASE = 20000; // ms; longer than any client holds a lock
+const LEASE = 60000; // ms; redlock 5 also counts the time that a client has waited for the lock
 const SHORT = 1000;
 const opened = [];
 
@@ -184,7 +184,7 @@ async function contend(library) {
         await release();
       } catch (error) {
         count.thrown += 1;
-        count.why = String(error);
+        count.why ||= String(error);
         await pause(20);
       }
     }

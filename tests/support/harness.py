@@ -587,7 +587,7 @@ class Server:
                 reply = c("PING")
                 return reply == b"PONG" or (loading_ok and isinstance(reply, ReplyError) and reply.code == "LOADING")
 
-        wait_until(ready, 20, "%s on port %d" % (self.program, self.port))
+        wait_until(ready, 90, "%s on port %d" % (self.program, self.port))  # includes loading the append-only file
         return self
 
     def start(self):

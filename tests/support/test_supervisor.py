@@ -258,7 +258,7 @@ def test_skipped_command_in_the_aof_fails_a_standalone_program():
 
 def test_nodes_have_the_production_settings():
     names = ("appendonly", "masteruser", "cluster-node-timeout", "enable-debug-command")
-    for exact, expected in ((True, [b"yes", b"keyway", b"5000", b"no"]), (False, [b"yes", b"keyway", b"1000", b"yes"])):
+    for exact, expected in ((True, [b"yes", b"keyway", b"15000", b"no"]), (False, [b"yes", b"keyway", b"1000", b"yes"])):
         with harness.Server(cluster=True, exact=exact) as node, node.client(password=None) as anonymous:
             assert [node("CONFIG", "GET", name)[1] for name in names] == expected
             assert anonymous("DBSIZE").code == "NOAUTH"

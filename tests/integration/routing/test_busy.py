@@ -80,27 +80,26 @@ class Busy(harness.ProxyTest):
     def check_busy_errors(self, request_timeout, after_s):
         """Checks that an endless script causes BUSY errors after `after_s`, and that SCRIPT KILL gets through.
 
-        Returns the number of BUSY replies that the node sent.
+        Returns the seconds until each of the errors.
         """
         proxy = self.start_proxy({"workers": 1, "request-timeout": request_timeout})
-        before = self.node.error_count("BUSY")
-        runner = self.occupy(ENDLESS)
+        runner, elapsed = self.occupy(ENDLESS), []
         with proxy.client() as c:
             start = time.monotonic()
             for command in (("GET", self.key), ("SET", self.key, "v"), ("DBSIZE",), ("GET", self.key)):
                 self.assertError(c(*command), "BUSY Redis is busy running a script. You can only call SCRIPT KILL")
-                self.assertGreater(time.monotonic() - start, after_s)
+                elapsed.append(time.monotonic() - start)
+            self.assertGreater(elapsed[0], after_s)
             c.ok("CONFIG", "SET", "request-timeout", 20000)
             self.assertEqual(c("SCRIPT", "KILL"), b"OK")
             self.assertError(runner.read(), "ERR Script killed by user with SCRIPT KILL")
             self.assertEqual(c.pipeline([("SET", self.key, "v"), ("GET", self.key)]), [b"OK", b"v"])
-        return self.node.error_count("BUSY") - before
+        return elapsed
 
     def test_returns_busy_after_five_seconds(self):
         """As in Redis, only the first request waits five seconds. Later ones fail immediately."""
-        # A waiting request is retried at most every 20 ms, so one five-second wait causes up to 250 BUSY replies,
-        # and two cause up to 500. The node also counts a few from the class's own proxy.
-        self.assertLess(self.check_busy_errors(600000, 4.5), 375, "more than one request waited")
+        elapsed = self.check_busy_errors(600000, 4.5)
+        self.assertLess(elapsed[-1] - elapsed[0], 4.5, "more than one request waited")
 
     @pytest.mark.timing  # at the timeout, the node has 100 ms to reject a retry that is in flight
     def test_returns_busy_after_request_timeout(self):

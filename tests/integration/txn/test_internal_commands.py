@@ -13,14 +13,16 @@ LIBRARY = "#!lua name=any\nredis.register_function('any', function(_, args) retu
 VICTIM = "{b}victim"
 LOCK_STEP = module_steps.pack(*module_steps.request("lock", keys=[VICTIM], slots=[slot_of(VICTIM)]))
 # The filter puts these in the place of a rejected call. They only return an error.
-REPLACEMENTS = {b"kw.locked", b"kw.locked.default", b"kw.locked.multi", b"kw.locked.no-lease", b"kw.collision", b"kw.unleased"}
+REPLACEMENTS = {b"kw.locked", b"kw.locked.default", b"kw.locked.multi", b"kw.locked.no-lease", b"kw.collision", b"kw.unleased", b"kw.managed"}
+# KEYS and SCAN call this from inside a client's script. It matches a name against the families, and reads no key.
+NAME_CHECK = b"kw.hides"
 
 
 class InternalCommands(ComparisonTest):
     def setUp(self):
         super().setUp()
         self.node = self.node_of(VICTIM)
-        names = {info[0] for info in self.node("COMMAND") if info[0].startswith(b"kw.")} - REPLACEMENTS
+        names = {info[0] for info in self.node("COMMAND") if info[0].startswith(b"kw.")} - REPLACEMENTS - {NAME_CHECK}
         self.commands = [(name, "x") for name in sorted(names)] + [("KW.ENTER",), ("KW.SLOTS", 0)]
         self.commands += [("KW.STEP", LOCK_STEP), ("KW.HOP", LOCK_STEP + b"0" * 32), ("KW.NAMES:=", "KW.STEP", LOCK_STEP)]
         self.commands += [(tag, "SET", VICTIM, 1) for tag in ("KW.AFTER:0:%d" % 2**62, "KW.LARGE:", "KW.FIRST:x")]
