@@ -76,6 +76,7 @@ static bool has_synced(const struct kw_node_info *node, const struct kw_node_inf
 /*
  * The script decides from the replica's own state, so it is harmless if the map is out of date. A primary that is not
  * up may have restarted without its data, which the replica must not copy before a failover.
+ * While writes are paused, EVAL would block the probes behind it, and the replica would appear to be down.
  */
 static void follow_moved_primary(struct kw_failover *failover, unsigned index, uint64_t now) {
     const struct kw_map_node *node = &failover->map->nodes[index];
@@ -90,7 +91,7 @@ static void follow_moved_primary(struct kw_failover *failover, unsigned index, u
     bool moved = strcmp(probe->info.primary_host, primary->host) != 0 &&
                  (probe->unlinked_ms || !has_synced(&probe->info, &primary_probe->info));
     if (!moved && node->sync == KW_SYNC_IN) return;
-    const char *argv[] = {"EVAL", kw_lua_failover_reconnect, "0", primary->id, primary_probe->info.replid2};
+    const char *argv[] = {"EVAL_RO", kw_lua_failover_reconnect, "0", primary->id, primary_probe->info.replid2};
     node_state->reconnect_ms = now;
     (void)kw_prober_command(failover->prober, node->id, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
 }

@@ -113,11 +113,13 @@ class Automatic(Base):
         before = self.copies()
         self.primary("CONFIG", "SET", "repl-ping-replica-period", 3600)
         self.meta.leader()("CONFIG", "SET", "busy-timeout", 1000)  # the last member may lag for that long
+        self.meta.leader()("CONFIG", "SET", "loglevel", "verbose")
         self.replica("CLIENT", "PAUSE", 10000, "WRITE")
         self.primary("SET", "data", "new")
         wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the in-sync set")
         self.meta.wait_in_sync()
         self.assertEqual((self.rebuilds(), self.copies()), (0, before))
+        self.assertNotIn("is unresponsive", self.meta.leader().log())
 
 
 class Command(Base):
