@@ -54,6 +54,7 @@ struct top_source {
     bool seen;                     /* `before` is set */
     bool reachable, busy;          /* it has returned a sample; it is running a long command instead */
     long long clients, memory, keys, in_flight, waiting;
+    long long offset;           /* of replication; -1 on a replica whose link is down */
     double cpu_before_s, cpu_s; /* CPU time of the server's main thread */
 };
 
@@ -209,6 +210,8 @@ static void gauges_read(struct top_source *source, const char *info) {
     source->keys = (long long)kw_redis_info_keys(info);
     source->in_flight = kw_redis_info_number(info, "requests_in_flight");
     source->waiting = kw_redis_info_number(info, "requests_waiting");
+    bool unlinked = kw_redis_info_is(info, "master_link_status", "down");
+    source->offset = unlinked ? -1 : kw_redis_info_number(info, "master_repl_offset");
     double cpu_s = info_seconds(info, "used_cpu_user_main_thread") + info_seconds(info, "used_cpu_sys_main_thread");
     source->cpu_s = source->seen && cpu_s > source->cpu_before_s ? cpu_s - source->cpu_before_s : 0;
     source->cpu_before_s = cpu_s;
@@ -244,8 +247,9 @@ static void receive_sample(struct top_source *source) {
 
 static void request_sample(const struct top_source *source) {
     if (source->at == NULL || source->at->link == NULL) return;
-    (void)redisAppendCommand(source->at->link, source->shard > 0 ? "INFO clients memory cpu commandstats keyspace"
-                                                                 : "INFO clients commandstats keyway");
+    (void)redisAppendCommand(source->at->link, source->shard > 0
+                                                   ? "INFO clients memory cpu commandstats keyspace replication"
+                                                   : "INFO clients commandstats keyway");
     if (source->shard > 0) (void)redisAppendCommand(source->at->link, "LATENCY HISTOGRAM");
     kw_cli_pool_node_flush(source->at);
 }
@@ -494,19 +498,31 @@ static void proxies_print(const struct top *top, struct kw_str *out) {
     kw_cli_table_section(&table, "\n", out);
 }
 
-/* Lists a replica only while it serves reads. */
+/* Returns the bytes that a replica has yet to apply, or -1 if that is unknown. */
+static long long lag_of(const struct top *top, const struct top_source *replica) {
+    if (replica->primary || !replica->reachable || replica->offset < 0) return -1;
+    for (const struct top_source *other = top->sources; other < replica; other++) {
+        if (other->shard == replica->shard && other->primary && other->reachable)
+            return other->offset > replica->offset ? other->offset - replica->offset : 0;
+    }
+    return -1;
+}
+
 static void nodes_print(const struct top *top, struct kw_str *out) {
     struct kw_cli_table table = {
-        .titles = {"SHARD", "NODE", ">OPS/S", ">P50", ">P99", ">CPU", ">CLIENTS", ">KEYS", ">MEMORY"}};
+        .titles = {"SHARD", "NODE", ">OPS/S", ">P50", ">P99", ">CPU", ">CLIENTS", ">KEYS", ">MEMORY", ">REPLICA LAG"}};
     for (size_t i = 0; i < top->count; i++) {
         const struct top_source *source = &top->sources[i];
         struct top_row sum = top_source_sum(source);
-        if (source->shard == 0 || source->at == NULL || (!source->primary && row_percentile(&sum, 100) == 0)) continue;
+        if (source->shard == 0 || source->at == NULL) continue;
+        long long lag = lag_of(top, source);
+        const char *no_lag = source->primary ? "-" : "unknown";
         struct cells cells = cells_of(top, &sum);
         if (source->reachable)
             KW_CLI_ROW(&table, KW_CLI_NUMBER(source->shard), source->address, cells.calls, cells.p50, cells.p99,
                        KW_CLI_TEXT("%.0f%%", per_second(top, 100 * source->cpu_s)), KW_CLI_NUMBER(source->clients),
-                       KW_CLI_NUMBER(source->keys), KW_CLI_BYTES(source->memory));
+                       KW_CLI_NUMBER(source->keys), KW_CLI_BYTES(source->memory),
+                       lag >= 0 ? KW_CLI_BYTES(lag) : no_lag);
         else
             KW_CLI_ROW(&table, KW_CLI_NUMBER(source->shard), source->address, source->busy ? "busy" : "unreachable");
     }
@@ -582,8 +598,9 @@ static json_t *source_json(const struct top *top, const struct top_source *sourc
     kw_cli_json_add(object, "{sI sI}", "clients", source->clients, "memory", source->memory);
     if (source->shard == 0)
         return kw_cli_json_add(object, "{sI sI}", "in_flight", source->in_flight, "waiting", source->waiting);
-    return kw_cli_json_add(object, "{sb si sb sI so}", "busy", source->busy, "shard", source->shard, "primary",
-                           source->primary, "keys", source->keys, "cpu_s", rounded(source->cpu_s, 3));
+    return kw_cli_json_add(object, "{sb si sb sI so sI}", "busy", source->busy, "shard", source->shard, "primary",
+                           source->primary, "keys", source->keys, "cpu_s", rounded(source->cpu_s, 3), "lag",
+                           lag_of(top, source));
 }
 
 static json_t *to_json(const struct top *top, const struct sums *sums) {

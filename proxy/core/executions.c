@@ -261,6 +261,7 @@ static struct origin find_senders(struct kw_executions *all, const struct origin
 /* ---- Executions */
 
 static const char *script_name(const struct origin *origin) {
+    if (strcmp(origin->title, "keyway") == 0) return "keyway-internal";
     return origin->title[0] ? origin->title : origin->script;
 }
 

@@ -46,7 +46,7 @@ const scaled = (base, units) => (value) => {
 
 export const amount = scaled(1000, ["", "k", "M", "G"]);
 export const micros = scaled(1000, [" µs", " ms", " s"]);
-export const bytes = scaled(1024, [" B", " KiB", " MiB", " GiB", " TiB"]);
+export const bytes = scaled(1024, [" B", " KB", " MB", " GB", " TB"]);
 export const integer = (value) => (value >= 0 ? value.toLocaleString("en") : UNKNOWN);
 export const percent = (share) => `${(100 * share).toFixed(share < 0.1 ? 1 : 0)}%`;
 export const counted = (count, noun) => `${integer(count)} ${noun}${count === 1 ? "" : "s"}`;

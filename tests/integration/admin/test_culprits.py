@@ -173,6 +173,11 @@ class Tools(Deployment):
         with self.repeating(0.05, lambda: c("SET", key, VALUE)):
             self.wait_cli(replica.addr + " has not caught up", "status")
             self.assertRegex(self.cli("doctor"), replica.addr + r" .*high replication lag")
+            self.assertRegex(self.cli("top", "--once", "--interval", "100ms"), replica.addr + r" .* MB +[1-9][\d.]* K?B\n")
+
+    def test_internal_script_is_labeled(self):
+        self.client().ok("EVAL", "--keyway\n" + harness.LUA_BUSY + "busy(0.1)", 0)
+        wait_until(lambda: "keyway-internal" in str(self.client().ok("KEYWAY", "CULPRITS")))
 
     def test_locate_follows_databases_and_families(self):
         c = self.client()
