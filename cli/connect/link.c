@@ -81,6 +81,14 @@ static bool log_in(redisContext *link, const struct kw_cli_login *login, char *e
                : kw_cli_link_succeeds(link, error, error_size, "AUTH %s", login->password);
 }
 
+const char *kw_cli_login_options(const struct kw_cli_login *login) {
+    static char text[256];
+    (void)snprintf(text, sizeof(text), "%s%s%s%s", kw_tls_enabled_for(login->peer) ? " --tls" : "",
+                   login->user != NULL ? " --user " : "", login->user != NULL ? login->user : "",
+                   login->password != NULL && login->password[0] != '\0' ? " --askpass" : "");
+    return text;
+}
+
 redisContext *kw_cli_link_open_local(uint16_t port, const struct kw_cli_login *login, unsigned timeout_ms) {
     char error[128];
     redisContext *link = connect_to(KW_TLS_NODES, "127.0.0.1", port, timeout_ms, error, sizeof(error));

@@ -167,8 +167,8 @@ bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool) {
 
 void kw_cli_node_pool_append_redis_cli(const struct kw_cli_node_pool *pool, unsigned node, struct kw_str *out) {
     KW_ASSERT(node < pool->count);
-    kw_str_printf(out, "redis-cli -h %s -p %u ", pool->nodes[node].topo->host, pool->nodes[node].topo->port);
-    if (pool->login->user != NULL) kw_str_printf(out, "--user %s ", pool->login->user);
+    kw_str_printf(out, "redis-cli -h %s -p %u", pool->nodes[node].topo->host, pool->nodes[node].topo->port);
+    kw_str_printf(out, "%s ", kw_cli_login_options(pool->login));
 }
 
 static void shards_count(struct kw_cli_node_pool *pool) {
@@ -244,14 +244,23 @@ static bool discover(struct kw_cli_node_pool *pool, struct kw_topology *topology
     return true;
 }
 
-static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *address, bool complete) {
-    return discover(pool, kw_cli_topology_fetch(pool->login, address, SEED_TIMEOUT_MS, complete));
+static bool is_login_error(const char *error) {
+    return strstr(error, "AUTH") != NULL || strstr(error, "WRONGPASS") != NULL || strstr(error, "NOPERM") != NULL;
 }
 
-static bool report_no_topology(void) {
-    return kw_report_error(
-        "Cannot read the cluster topology from any Redis node. Check that the nodes are running. If they "
-        "require a password, set " KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
+/* Remembers the first failure, but a node that is down must not hide a rejected login. */
+static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *address, bool complete) {
+    char error[KW_CLI_LINK_ERROR_SIZE];
+    if (discover(pool, kw_cli_topology_fetch(pool->login, address, SEED_TIMEOUT_MS, complete, error))) return true;
+    if (pool->seed_error[0] == '\0' || is_login_error(error))
+        (void)snprintf(pool->seed_error, sizeof(pool->seed_error), "%.120s: %s", address, error);
+    return false;
+}
+
+static bool report_no_topology(const struct kw_cli_node_pool *pool) {
+    const char *why = pool->seed_error[0] != '\0' ? pool->seed_error : "no proxy lists one";
+    return kw_report_error("Cannot read the cluster topology from any Redis node (%s). Check %s", why,
+                           is_login_error(why) ? KW_CLI_PASSWORD_HINT : "that the nodes are running.");
 }
 
 /* Prefers the nodes that the service reaches, and among them those that know every address. */
@@ -263,7 +272,7 @@ static bool discover_from_seeds(struct kw_cli_node_pool *pool, const redisReply 
             if (discover_from_seed(pool, kw_redis_map_string(node, "address"), pass == COMPLETE)) return true;
         }
     }
-    return report_no_topology();
+    return report_no_topology(pool);
 }
 
 /* Numbers the shards as the proxy does, which remembers their IDs while the metadata service is down. */
@@ -335,7 +344,7 @@ static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cl
     redisReply *nodes = kw_cli_meta_keep(pool->meta, kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "NODES", NULL));
     bool good = false;
     if (pool->meta->absent) {
-        good = discover_from_proxy(pool) || report_no_topology();
+        good = discover_from_proxy(pool) || report_no_topology(pool);
     } else if (nodes == NULL && service_optional && pool->meta->code == KW_EUNREACHABLE && discover_from_proxy(pool)) {
         kw_report_error("Warning: The metadata service is unreachable, so the shards come from proxy %s.", pool->proxy);
         good = true;

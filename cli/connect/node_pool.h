@@ -33,6 +33,7 @@ struct kw_cli_node_pool {
     unsigned shard_count;
     unsigned *primaries;          /* owned; index of each shard's primary, in order of their IDs */
     struct kw_str shard_registry; /* owned; empty if the user passed a Redis node */
+    char seed_error[256];         /* why discovery failed, as "ADDRESS: CAUSE" */
 };
 
 /*
@@ -73,7 +74,7 @@ unsigned kw_cli_node_pool_shard_index(const struct kw_cli_node_pool *pool, unsig
 /* Reports each shard that is missing from the results, because its node has failed. Returns true if there are any. */
 bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool);
 
-/* Appends the start of a shell command for a node. The password must come from REDISCLI_AUTH. */
+/* Appends the start of a shell command for a node. */
 void kw_cli_node_pool_append_redis_cli(const struct kw_cli_node_pool *pool, unsigned node, struct kw_str *out);
 
 /* Sends the commands queued by redisAppendCommand without waiting for replies. */

@@ -31,7 +31,7 @@ bool kw_cli_login_complete(struct kw_cli_login *login) {
 static const char *login_hint(const struct kw_cli_redis_node *node, char out[HINT_SIZE]) {
     const char *role = node->login.role;
     if (role == NULL)
-        (void)snprintf(out, HINT_SIZE, KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
+        (void)snprintf(out, HINT_SIZE, KW_CLI_PASSWORD_HINT);
     else
         (void)snprintf(
             out, HINT_SIZE,
@@ -210,12 +210,13 @@ static struct kw_topology *parse_cluster_nodes(const char *text, size_t len, con
 }
 
 struct kw_topology *kw_cli_topology_fetch(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
-                                          bool complete) {
-    char error[KW_CLI_LINK_ERROR_SIZE];
+                                          bool complete, char error[KW_CLI_LINK_ERROR_SIZE]) {
     struct kw_seed at;
     struct kw_topo_view *view;
+    (void)snprintf(error, KW_CLI_LINK_ERROR_SIZE, "invalid address");
     if (!kw_seed_parse(address, strlen(address), &at)) return NULL;
     redisReply *reply = kw_cli_link_ask(login, address, timeout_ms, "CLUSTER NODES", error);
+    if (reply != NULL) (void)snprintf(error, KW_CLI_LINK_ERROR_SIZE, "%s", kw_redis_error(reply, "invalid reply"));
     const char *text = kw_redis_string(reply);
     struct kw_topology *topology = parse_cluster_nodes(text, strlen(text), at.host, &view);
     if (topology != NULL && complete && kw_topo_view_unusable_address(view, 0) != NULL) {
@@ -231,10 +232,10 @@ struct kw_topology *kw_cli_topology_fetch(const struct kw_cli_login *login, cons
 static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_login *login,
                            const struct kw_topo_view *view, struct kw_str *text) {
     enum { PEER_TIMEOUT_MS = 2000 };
-    char address[KW_CLI_ADDRESS_SIZE];
+    char address[KW_CLI_ADDRESS_SIZE], error[KW_CLI_LINK_ERROR_SIZE];
     const char *id;
-    struct kw_topology *known =
-        kw_cli_topology_fetch(login, kw_cli_address_format(address, peer->host, peer->port), PEER_TIMEOUT_MS, false);
+    struct kw_topology *known = kw_cli_topology_fetch(login, kw_cli_address_format(address, peer->host, peer->port),
+                                                      PEER_TIMEOUT_MS, false, error);
     bool complete = known != NULL;
     for (unsigned i = 0; known != NULL && (id = kw_topo_view_unusable_address(view, i)) != NULL; i++) {
         int index = kw_topology_find_id(known, id);

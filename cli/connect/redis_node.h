@@ -8,15 +8,17 @@
 #include <hiredis/hiredis.h>
 
 #include "base/str.h"
-#include "cli/connect/credentials.h"
+#include "cli/connect/link.h"
 #include "cluster/migration/slot_set.h"
 #include "cluster/topology/seeds.h"
 #include "cluster/topology/topology.h"
 
 /* Where users set the login for the Redis nodes. */
-#define KW_CLI_USER_ENV      "KEYWAY_CLUSTER_USERNAME"
-#define KW_CLI_PASSWORD_ENV  "KEYWAY_CLUSTER_PASSWORD"
-#define KW_CLI_PASSWORD_HINT KW_CLI_PASSWORD_ENV " or the password in the credentials file"
+#define KW_CLI_USER_ENV     "KEYWAY_CLUSTER_USERNAME"
+#define KW_CLI_PASSWORD_ENV "KEYWAY_CLUSTER_PASSWORD"
+#define KW_CLI_PASSWORD_HINT                                                                                           \
+    "'cluster-password' in the credentials file or " KW_CLI_PASSWORD_ENV                                               \
+    ", and 'cluster-username' or --username for an ACL user."
 
 struct kw_cli_redis_node {
     redisContext *link;               /* owned */
@@ -78,11 +80,11 @@ struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, s
 struct kw_topology *kw_cli_topology_read(const struct kw_cli_login *login, const char *address, unsigned timeout_ms);
 
 /*
- * Returns the topology according to the node at `address`, which the caller owns, or NULL without reporting an error.
+ * Returns the topology according to the node at `address`, which the caller owns, or NULL with the cause in `error`.
  * With `complete`, rejects a view that has unusable addresses.
  */
 struct kw_topology *kw_cli_topology_fetch(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
-                                          bool complete);
+                                          bool complete, char error[KW_CLI_LINK_ERROR_SIZE]);
 
 /* Reads a node's own slots from its output of CLUSTER NODES. Returns false if it is also migrating a slot. */
 bool kw_cli_cluster_nodes_own_slots(const char *text, struct kw_slot_set *slots);

@@ -9,6 +9,7 @@
 #include "cli/connect/attached_cluster.h"
 #include "cli/connect/key_names.h"
 #include "cli/connect/key_scan.h"
+#include "cli/connect/link.h"
 #include "cli/doctor/doctor.h"
 #include "cli/inspect/memory.h"
 #include "cli/lib/format.h"
@@ -34,8 +35,8 @@ static bool is_migrating(const struct kw_cli_doctor *doctor) {
 
 static void check_slots(struct kw_cli_doctor *doctor) {
     const struct kw_topology *topology = doctor->pool->topology;
-    const char *any = topology->node_count > 0 ? topology->nodes[0].addr : "", *user = doctor->pool->login->user;
-    const char *fix = KW_CLI_TEXT("redis-cli --cluster fix %s%s%s", any, user ? " --user " : "", user ? user : "");
+    const char *any = topology->node_count > 0 ? topology->nodes[0].addr : "";
+    const char *fix = KW_CLI_TEXT("redis-cli --cluster fix %s%s", any, kw_cli_login_options(doctor->pool->login));
     unsigned unassigned = KW_SLOT_COUNT - topology->owned_slots;
     bool migrating = is_migrating(doctor);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && unassigned > 0; slot++) {

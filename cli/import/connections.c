@@ -123,8 +123,7 @@ bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *a
         kw_import_show_status(job, "Waiting for %s, which has not responded for %llus.", address, waited_ms / 1000);
         if (waited_ms < TIMEOUT_MS && !kw_cli_screen_interrupted()) continue;
         link->err = REDIS_ERR_OTHER; /* a late reply must not be taken for that of another command */
-        return kw_import_fail(job, "%s has not responded for %llus. Run the same command again to resume.", address,
-                              waited_ms / 1000);
+        return kw_import_fail(job, "%s has not responded for %llus. " KW_IMPORT_RERUN, address, waited_ms / 1000);
     }
     return true;
 }
@@ -135,9 +134,7 @@ redisReply *kw_import_reply(struct kw_import_job *job, redisContext *link, const
     while (link->err == 0 && redisGetReplyFromReader(link, &reply) == REDIS_OK && reply == NULL &&
            kw_import_wait(job, link, address))
         (void)redisBufferRead(link);
-    if (reply == NULL)
-        kw_import_fail(job, "Lost the connection to %s (%s). Run the same command again to resume.", address,
-                       link->errstr);
+    if (reply == NULL) kw_import_fail(job, "Lost the connection to %s (%s). " KW_IMPORT_RERUN, address, link->errstr);
     return reply;
 }
 

@@ -45,8 +45,7 @@ static void follow_redirect(const struct kw_import_key *key, const char *redirec
         return;
     }
     kw_import_fail(job,
-                   "The %s stopped because the cluster has failed over or is migrating slots (%s). Run the same "
-                   "command again to resume.",
+                   "The %s stopped because the cluster has failed over or is migrating slots (%s). " KW_IMPORT_RERUN,
                    job->options->noun, redirect);
 }
 

@@ -60,8 +60,7 @@ bool kw_import_check_slots(struct kw_import_job *job) {
     }
     if (good && memchr(served, false, sizeof(served)) == NULL) return true;
     return kw_import_fail(job,
-                          "The %s stopped because the cluster has failed over or is migrating slots. Run the same "
-                          "command again to resume.",
+                          "The %s stopped because the cluster has failed over or is migrating slots. " KW_IMPORT_RERUN,
                           job->options->noun);
 }
 
@@ -133,9 +132,7 @@ static void print_undo(FILE *out, const struct kw_import *import) {
     const char *colon = strrchr(import->address, ':'), *host = import->address + (import->address[0] == '[');
     struct kw_str cli = {0};
     kw_str_printf(&cli, "redis-cli -h %.*s -p %s", (int)(colon - host) - (host != import->address), host, colon + 1);
-    if (kw_tls_enabled_for(login->peer)) kw_str_append_text(&cli, " --tls");
-    if (login->user != NULL) kw_str_printf(&cli, " --user %s", login->user);
-    if (login->password != NULL && login->password[0] != '\0') kw_str_append_text(&cli, " --askpass");
+    kw_str_append_text(&cli, kw_cli_login_options(login));
     (void)fputs("To undo this, run: ", out);
     if (read_only_value(import) >= 2LL * READ_ONLY)
         (void)fprintf(out, "%s CONFIG SET min-replicas-max-lag 0 && ", cli.data);

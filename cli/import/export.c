@@ -12,6 +12,7 @@
  * A change of any other family can give a stored name another meaning. All keys are then copied again.
  */
 #include <stdio.h>
+#include <stdlib.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -28,7 +29,7 @@ enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000
 enum { COPY = 1, VERIFY = 2 }; /* actions */
 
 static bool reverse;
-static struct kw_import_options options = {.noun = "export", .share = KW_IMPORT_DEFAULT_SHARE};
+static struct kw_import_options options = {.noun = "export", .source_name = "Keyway", .share = KW_IMPORT_DEFAULT_SHARE};
 
 static struct {
     struct kw_cli_naming naming;
@@ -263,7 +264,11 @@ static int run_verify(struct kw_cli_context *cli) {
 
 static bool check(struct kw_cli_context *cli) {
     options.target = cli->args[0];
-    options.target_login = kw_cli_credentials()->target;
+    const struct kw_cli_login *source = &kw_cli_credentials()->source, *target = &kw_cli_credentials()->target;
+    bool has_login = target->user != NULL || target->password != NULL || cli->external.password_file != NULL;
+    /* The source's password defaults to this variable, which a target must never receive. */
+    bool is_default = source->password == getenv(KW_CLI_PASSWORD_ENV);
+    options.target_login = reverse && !has_login && !is_default ? *source : *target;
     options.target_login.role = "target";
     options.target_login.peer = KW_TLS_EXTERNAL; /* never the cluster's TLS settings */
     return kw_import_check_options(&options, &options.target_login);

@@ -14,7 +14,8 @@ enum { COPY = 1, VERIFY = 2 }; /* actions */
 
 static unsigned only_database = UINT_MAX, into = UINT_MAX;
 static bool is_cluster, was_prompted, has_switched;
-static struct kw_import_options options = {.noun = "import", .share = KW_IMPORT_DEFAULT_SHARE};
+static struct kw_import_options options = {
+    .noun = "import", .source_name = "the source", .share = KW_IMPORT_DEFAULT_SHARE};
 
 /* ---- Names */
 

@@ -61,8 +61,8 @@ static void restart_if_needed(struct kw_import_job *job) {
         kw_import_fail(
             job,
             "The %s must copy all keys again, because %s. It stopped instead, because a new copy would replace all "
-            "data on %s. If no application has written there, and the source still has all its data, add --overwrite.",
-            job->options->noun, job->rescan_reason, job->options->target);
+            "data on %s. If no application has written there, and %s still has all its data, add --overwrite.",
+            job->options->noun, job->rescan_reason, job->options->target, job->options->source_name);
         return;
     }
     kw_import_clear_progress();

@@ -21,6 +21,9 @@
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/topology/topology.h"
 
+#define KW_IMPORT_RERUN                                                                                                \
+    "Run the same command again. After a failover or restart, it may ask for --overwrite to copy all keys again."
+
 enum { KW_IMPORT_PAGE = 500, KW_IMPORT_REPLID = 40, KW_IMPORT_UNKNOWN = -1, KW_IMPORT_SHOWN = 200 };
 enum { KW_IMPORT_BATCH_BYTES = 4 * 1024 * 1024 };       /* maximum size of one batch of keys */
 enum { KW_IMPORT_LARGE_BYTES = 32 * 1024 * 1024 };      /* a key of this size is copied in parts */
@@ -112,7 +115,8 @@ typedef bool kw_import_map_fn(unsigned *database, struct kw_arg name, struct kw_
 
 /* What a command asks of a job. Strings are borrowed. */
 struct kw_import_options {
-    const char *noun; /* for messages, such as "import" */
+    const char *noun;        /* for messages, such as "import" */
+    const char *source_name; /* what messages call the sources */
     struct kw_cli_login source_login, target_login;
     const char *target; /* "host:port" */
     bool target_is_proxy;

@@ -65,7 +65,8 @@ void kw_import_prompt(struct kw_import_job *job) {
     job->is_prompting = has_terminal();
     if (job->is_prompting) (void)tcflush(STDIN_FILENO, TCIFLUSH);
     kw_import_clear_progress();
-    kw_report_progress("Ready to cut over, and still copying changes. To make the source read-only, %s.",
+    kw_report_progress("Ready to cut over, and still copying changes. To make %s read-only, %s.",
+                       job->options->source_name,
                        job->is_prompting ? "type 'switch' and press Enter"
                                          : "leave this command running, and run it again on this host with --switch");
     if (!job->options->skips_verify)

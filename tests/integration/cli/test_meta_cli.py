@@ -333,8 +333,7 @@ class Tools(AttachedTest):
 
             # The suggested commands fix the problems.
             for code in ("not-saved", "lock-without-ttl", "limiter-without-ttl", "evicts-work"):
-                env = {**os.environ, "REDISCLI_AUTH": first.password}
-                subprocess.run(found[code]["where"][0]["command"], shell=True, check=True, stdout=subprocess.DEVNULL, env=env)
+                subprocess.run(found[code]["where"][0]["command"], shell=True, check=True, stdout=subprocess.DEVNULL, input=first.password.encode())
             after, _ = self.doctor()
             self.assertLessEqual({"not-saved", "evicts-work", "lock-without-ttl", "limiter-without-ttl"}, set(found) - set(after))
         finally:
@@ -416,7 +415,7 @@ class Tools(AttachedTest):
     def test_hotkeys(self):
         self.fill()
         try:
-            self.assertExit(self.cli("hotkeys"), FAILED, "--user keyway CONFIG SET maxmemory-policy volatile-lfu")
+            self.assertExit(self.cli("hotkeys"), FAILED, "--user keyway --askpass CONFIG SET maxmemory-policy volatile-lfu")
             self.configure(maxmemory_policy="volatile-lfu")
             used = self.cluster.key(1, "used")
             with self.second.client() as c:
@@ -446,7 +445,11 @@ class Tools(AttachedTest):
         self.assertGreater(sample["proxies"][0]["p50_us"], 0)
         self.assertEqual([n["address"] for n in sample["nodes"] if n["primary"]], [self.first.addr, self.second.addr])
         shown = self.cli("top", "--once", self.first.addr, meta=False)
-        self.assertSuccess(shown, "commands per second", "SHARD", self.first.addr)
+        self.assertSuccess(shown, "commands per second", "SHARD", *(node.addr for node in self.cluster.nodes))
+
+    def test_rejected_node_login_is_named(self):
+        self.assertExit(self.cli("doctor", "--credentials", os.devnull), FAILED, "NOAUTH", "'cluster-password'", "'cluster-username'")
+        self.assertExit(self.cli("slots", env={"KEYWAY_CLUSTER_PASSWORD": "wrong"}), FAILED, "WRONGPASS", "'cluster-password'")
 
     def test_top_drops_a_removed_proxy(self):
         self.meta.leader().keyway("PROXY", "REGISTER", "gone", "127.0.0.1:1", "0.1.0", 1, 1)

@@ -589,6 +589,9 @@ class Moves(MovesTest):
             return self.keyway("export", target.addr, *args, env={"KEYWAY_TARGET_PASSWORD": "target's"}, **kw)
 
         self.assertExit(self.keyway("export", target.addr), FAILED, "'target-password'")
+        reverse = ("export", target.addr, "--reverse", "--dry-run")
+        self.assertSuccess(self.keyway(*reverse, env={"KEYWAY_SOURCE_PASSWORD": "target's"}))
+        self.assertExit(self.keyway(*reverse, env={"KEYWAY_CLUSTER_PASSWORD": "target's"}), FAILED, "'target-password'")
         self.assertExit(self.keyway("export", self.cluster.nodes[0].url), FAILED, "is a Redis Cluster node")
         self.assertSuccess(export("--no-follow", secret=None), "in databases 0, 1, 2")
         for number in (1, 2, 0):
