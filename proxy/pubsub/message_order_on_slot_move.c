@@ -5,7 +5,7 @@
  *
  * Publishers: a message for the new owner could overtake those that are still on the bus, and the old owner's
  * announcement of its subscribers (module/subscriber_counts.c). A barrier holds it until a marker has made the same
- * trip.
+ * trip. After a failover, shard channels wait for the same barrier before they switch to the new owner.
  *
  * Subscribers: the worker subscribes on both nodes, and delivers the old node's messages until both streams have had
  * the same ones. It detects that by summing their hashes from a marker on, which the new node publishes. A message that
@@ -44,7 +44,7 @@ static bool is_gone(const struct kw_node *node) {
 
 /* ---- Publishers */
 
-/* It sends nothing until a message needs one of its slots. */
+/* It sends nothing until a message or a shard channel needs one of its slots. */
 struct kw_bus_barrier {
     LIST_ENTRY(kw_bus_barrier) entry;
     struct kw_node *from, *to; /* borrowed; the barrier is dropped when either leaves the topology */
@@ -83,15 +83,18 @@ static void request_marker(struct kw_pubsub *pubsub, struct kw_bus_barrier *barr
     if (publish_marker(barrier->from, barrier->marker)) barrier->sent_us = now_us;
 }
 
-bool kw_pubsub_may_publish(struct kw_worker *worker, const struct kw_request *req) {
-    bool may = true;
-    struct kw_bus_barrier *barrier = req->slot < 0 || req->parent ? NULL : LIST_FIRST(&worker->pubsub->barriers);
-    for (; barrier; barrier = LIST_NEXT(barrier, entry)) {
-        if (!kw_slot_set_has(&barrier->slots, (unsigned)req->slot) || barrier->from->failures > 0) continue;
-        request_marker(worker->pubsub, barrier);
-        may = false;
+bool kw_home_awaits_bus(struct kw_pubsub *pubsub, unsigned slot) {
+    bool awaits = false;
+    for (struct kw_bus_barrier *barrier = LIST_FIRST(&pubsub->barriers); barrier; barrier = LIST_NEXT(barrier, entry)) {
+        if (!kw_slot_set_has(&barrier->slots, slot) || barrier->from->failures > 0) continue;
+        request_marker(pubsub, barrier);
+        awaits = true;
     }
-    return may;
+    return awaits;
+}
+
+bool kw_pubsub_may_publish(struct kw_worker *worker, const struct kw_request *req) {
+    return req->slot < 0 || req->parent || !kw_home_awaits_bus(worker->pubsub, (unsigned)req->slot);
 }
 
 /* A barrier expires early enough to leave its requests time to run. */
@@ -197,10 +200,14 @@ void kw_home_on_feed_lost(struct kw_pubsub *pubsub, const struct kw_feed *feed) 
 void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, struct kw_arg id) {
     uint64_t number;
     if (!kw_arg_uint(id, UINT64_MAX, &number) || number == 0) return;
+    bool ends_barrier = false;
     for (struct kw_bus_barrier *barrier = LIST_FIRST(&pubsub->barriers), *next; barrier; barrier = next) {
         next = LIST_NEXT(barrier, entry);
-        if (barrier->marker == number && barrier->feed == feed) barrier_free(barrier);
+        if (barrier->marker != number || barrier->feed != feed) continue;
+        barrier_free(barrier);
+        ends_barrier = true;
     }
+    if (ends_barrier && pubsub->needs_placement) kw_topic_place_all(pubsub);
     for (unsigned index = 0; index < KW_LANES; index++) {
         struct kw_lane *lane = &pubsub->lanes[index];
         struct kw_home_move *move = &lane->move;

@@ -214,6 +214,8 @@ bool kw_lane_deliver(struct kw_topic *carrier, struct kw_arg head, size_t payloa
 #define KW_MOVE_MARKER "move "
 /* Starts or continues the moves that are due, and drops expired barriers. Call it on each tick and topology. */
 void kw_home_advance(struct kw_pubsub *pubsub);
+/* Returns true if the old owner's messages for the slot may still be on the bus, and requests a marker if so. */
+bool kw_home_awaits_bus(struct kw_pubsub *pubsub, unsigned slot);
 /* Frees the barriers. Call it after all feeds have closed. */
 void kw_home_deinit(struct kw_pubsub *pubsub);
 void kw_home_on_feed_lost(struct kw_pubsub *pubsub, const struct kw_feed *feed);

@@ -144,6 +144,17 @@ static bool leave_old_owner(struct kw_topic *topic) {
     return source->leave && source->confirmed >= source->leave;
 }
 
+/*
+ * Returns true if the new owner may still repeat messages of a shard channel that the old one has delivered. The bus
+ * carries them only within a shard, so that cannot happen between two nodes that both serve slots.
+ */
+static bool may_repeat_messages(const struct kw_topic *topic, const struct kw_node *owner) {
+    if (topic->slot < 0 || !topic->main || !owner) return false;
+    const struct kw_node *old = kw_feed_node(topic->main);
+    if (old == owner || !old->in_topology || old->failed || (old->serves_slots && owner->serves_slots)) return false;
+    return kw_home_awaits_bus(topic->pubsub, (unsigned)topic->slot);
+}
+
 /* Returns the node's feed if it has confirmed the subscription, and otherwise NULL. */
 static struct kw_feed *active_feed(const struct kw_topic *topic, const struct kw_node *node) {
     for (unsigned i = 0; i < topic->source_count; i++) {
@@ -174,12 +185,14 @@ void kw_topic_place(struct kw_topic *topic) {
     struct kw_worker *worker = topic->pubsub->worker;
     struct kw_node *main = main_node(topic);
     for (unsigned i = 0; i < topic->source_count; i++) topic->sources[i].wanted = false;
+    /* This subscribes to the markers first, so that one can be sent as soon as the new owner has confirmed. */
+    bool must_wait = may_repeat_messages(topic, main);
     require_source(topic, main);
     for (struct kw_node *node = worker->nodes; node && topic->everywhere; node = node->next) {
         if (node != main && may_notify(node)) require_source(topic, node);
     }
     for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) place_in_lane(topic, i);
-    choose_main(topic, main);
+    if (!must_wait) choose_main(topic, main);
     /* Keep the old subscription until delivery has switched to the new one. */
     for (unsigned i = topic->source_count; i-- > 0;) {
         struct kw_source *source = &topic->sources[i];

@@ -212,6 +212,20 @@ class SlowBus(HandoverBase):
         old("PUBLISH", "once", 2)
         self.assertEqual([reply[2] for reply in c.read_n(2)], [b"1", b"2"])
 
+    def test_subscriber_does_not_get_a_shard_message_again_after_a_failover(self):
+        name = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == 0)
+        c, old = self.subscribe(name, command="SSUBSCRIBE", proxy=self.proxy), self.cluster.current_owner(0)
+        (new,) = wait_until(lambda: self.cluster.replicas_of(old), 30, "a replica")
+        self.meta.wait_in_sync(new)
+        with self.stalled_bus(new):
+            self.client().ok("SPUBLISH", name, 1)
+            before = old.calls("publish") + old.calls("kw.pubsub")
+            self.fail_over()
+            wait_until(lambda: new("PUBSUB", "SHARDNUMSUB", name)[1] == 1, 30, "the new subscription")
+            wait_until(lambda: old.calls("publish") + old.calls("kw.pubsub") > before, 30, "a marker or the switch")
+        self.client().ok("SPUBLISH", name, 2)
+        self.assertEqual([reply[2] for reply in c.read_n(2)], [b"1", b"2"])
+
     def test_shard_message_does_not_overtake_the_announcement(self):
         name = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == 9)
         c, (publisher,) = self.subscribe(name, command="SSUBSCRIBE", proxy=self.polling), self.late_clients(1)
