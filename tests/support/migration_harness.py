@@ -1,5 +1,10 @@
 """Helpers for the tests of slot migration."""
 
+import contextlib
+import threading
+
+import harness
+
 
 def forbid_atomic_migration(cluster):
     """Makes Keyway use MIGRATE on servers that have atomic slot migration. A restart or `+@all` undoes it."""
@@ -14,3 +19,26 @@ def set_gossip(nodes, on):
     for node in nodes:
         node("DEBUG", "PAUSE-CRON", int(not on))
         node("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1 if on else 1)
+
+
+@contextlib.contextmanager
+def reserved(*sources):
+    """Keeps the leader from locking batches. The priority is above that of a flush, which would shorten the reservation."""
+    stop = threading.Event()
+
+    def reserve(ttl_ms):
+        for source in sources:
+            source("KW.RESERVE", "NODE", 0, ttl_ms)
+
+    def renew():
+        while not stop.wait(0.02):
+            reserve(1000)
+
+    reserve(1000)
+    renewer = harness.Worker(renew)
+    try:
+        yield
+    finally:
+        stop.set()
+        renewer.finish()
+        reserve(0)

@@ -1,11 +1,12 @@
 """FLUSHALL and FLUSHDB while keys move between shards. No old key survives, and both the flush and the move finish."""
 
 import itertools
+import signal
 
 import harness
 from harness import encode, lock_hash, slot_of, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
-from migration_harness import forbid_atomic_migration
+from migration_harness import forbid_atomic_migration, reserved
 
 SLOT = 6232  # of database 3
 TAG = next(tag for tag in ("{%d}" % n for n in itertools.count()) if slot_of(tag) == SLOT)
@@ -176,17 +177,27 @@ class KeyByKey(FlushTest):
         before = self.source.calls("cluster|countkeysinslot"), self.source.calls("migrate")
 
         def has_tried_often():
-            self.source("KW.RESERVE", "NODE", 1, 1000)  # as the flush does, but for long enough on a busy host
             return self.source.calls("cluster|countkeysinslot") > before[0] + 20 or self.source.calls("migrate") > before[1]
 
-        has_tried_often()
-        reserver = harness.Worker(wait_until, has_tried_often, 30, "the leader to look for a batch")
-        self.begin()
-        reserver.finish()
-        sent = self.source.calls("migrate") - before[1]
+        with reserved(self.source):  # as the flush does, but for long enough on a busy host
+            self.begin()
+            wait_until(has_tried_often, 30, "the leader to look for a batch")
+            sent = self.source.calls("migrate") - before[1]
         release()
         self.finish()
         self.assertEqual(sent, 0)
+        self.assert_emptied(DATABASES)
+
+    def test_no_key_survives_if_the_reservation_expires(self):
+        self.fill()
+        release = self.hold_flush("FLUSHALL")
+        self.addCleanup(self.proxy.proc.send_signal, signal.SIGCONT)
+        self.proxy.proc.send_signal(signal.SIGSTOP)
+        self.begin()
+        wait_until(lambda: self.target("CLUSTER", "COUNTKEYSINSLOT", SLOT), 30, "the first keys")
+        self.proxy.proc.send_signal(signal.SIGCONT)
+        release()
+        self.finish()
         self.assert_emptied(DATABASES)
 
     def test_scripts_wait_for_a_partly_migrated_slot(self):
