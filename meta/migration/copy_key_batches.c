@@ -188,8 +188,10 @@ static bool on_held(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->from) &&
               kw_migration_can_continue(mig, &mig->to);
     mig->sending.target_holds = reply && reply->integer == 1;
+    /* A client has subscribed since the last batch. Another source's marker could end this hold, so wait for a turn. */
+    if (mig->sending.target_holds && mig->sending.shares_target) mig->confirmed = false;
     mig->sending.shares_target = ok && !mig->sending.target_holds;
-    if (ok) {
+    if (ok && mig->confirmed) {
         mig->step_started_us = kw_clock_us(); /* the pace measures how long the source is busy */
         kw_control_link_cork(mig->from.link, true);
         send_to_source(mig);

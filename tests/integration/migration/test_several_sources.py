@@ -1,5 +1,6 @@
 """Two shards migrate slots to a third at once. A frozen replica of the target holds both windows open."""
 
+import contextlib
 import re
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster, pairs
-from migration_harness import forbid_atomic_migration
+from migration_harness import forbid_atomic_migration, reserved
 from notifications import Subscriber
 
 KEYS = 20000
@@ -111,5 +112,24 @@ class SeveralSources(harness.ProxyTest):
 
     def test_no_notifications_leak(self):
         self.start_both(subscribe=True)
+        self.assertEqual(self.finish(), (2 * SLOTS, 0))
+        self.assertEqual(self.subscriber.drain(self.cluster.nodes), [])
+
+    def test_no_notifications_leak_after_a_migration_without_subscribers(self):
+        """Without subscribers, the sources send at the same time. A frozen target lines up their next batches."""
+        wait_until(lambda: self.cluster.primary_of(2)("PUBSUB", "NUMSUB", "__keyway__:events")[1] == 0, 30, "no subscribers")
+        self.start_both()
+        self.finish()
+        self.start_both(subscribe=True)
+        with reserved(*self.sources):
+            before = {source: source.calls("cluster|countkeysinslot") for source in self.sources}
+            self.replica.thaw()
+            wait_until(lambda: all(s.calls("cluster|countkeysinslot") > n for s, n in before.items()), 30, "the leader to look for batches")
+            before = {source: source.calls("wait") for source in self.sources}
+            self.addCleanup(self.target.thaw)
+            self.target.freeze()
+        with contextlib.suppress(harness.WaitTimeout):  # a window that has restarted needs the target first
+            wait_until(lambda: all(s.calls("wait") > n and s.info("clients")["blocked_clients"] == "0" for s, n in before.items()), 1)
+        self.target.thaw()
         self.assertEqual(self.finish(), (2 * SLOTS, 0))
         self.assertEqual(self.subscriber.drain(self.cluster.nodes), [])
