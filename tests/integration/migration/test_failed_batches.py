@@ -10,7 +10,7 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
-from migration_harness import forbid_atomic_migration, set_gossip
+from migration_harness import forbid_atomic_migration, reserved, set_gossip
 from notifications import Subscriber
 
 
@@ -203,6 +203,25 @@ class FailedBatches(harness.ProxyTest):
         self.wait_finished()
         self.assertEqual(self.c("EXISTS", *self.names), len(self.names))
 
+    def stop_after_the_claim(self):
+        """Denies the SETSLOT that notifies the source. A window that restarts after a late step may still mark its slot."""
+        self.source("ACL", "LOG", "RESET")
+        allow = self.deny(self.source, "cluster|setslot")
+        self.hurry()
+
+        def is_claimed():
+            is_denied = "cluster|setslot" in str(self.source("ACL", "LOG"))
+            if is_denied and self.meta.leader().keyway("GET", "operations", "move").startswith(b"move open"):
+                with reserved(self.source):
+                    before = self.source.calls("cluster|countkeysinslot")
+                    allow()
+                    wait_until(lambda: self.source.calls("cluster|countkeysinslot") > before, 30, "the window to reopen")
+                    self.source("ACL", "LOG", "RESET")
+                    self.deny(self.source, "cluster|setslot")
+            return self.cluster.owner_reported(self.slot, self.target)[0] is self.target
+
+        wait_until(is_claimed, 60, "the claim")
+
     def test_replica_of_the_source_is_promoted_only_once_it_has_heard_of_the_claim(self):
         self.start_slowly("claimed")
         (replica,) = self.cluster.replicas_of(self.source)
@@ -210,9 +229,7 @@ class FailedBatches(harness.ProxyTest):
         aborts = leader.log().count("failover: Aborted")
         self.addCleanup(lambda: set_gossip(self.cluster.live_nodes(), True))
         set_gossip(self.cluster.nodes, False)
-        self.deny(self.source, "cluster|setslot")
-        self.hurry()
-        wait_until(lambda: self.cluster.owner_reported(self.slot, self.target)[0] is self.target, 60, "the claim")
+        self.stop_after_the_claim()
         self.source.kill()
         wait_until(lambda: leader.log().count("failover: Aborted") > aborts or replica("ROLE")[0] == b"master", 30, "a decision")
         self.assertEqual(replica("ROLE")[0], b"slave")
