@@ -33,7 +33,8 @@ void kw_config_append_token(struct kw_str *out, struct kw_arg token) {
 }
 
 struct kw_arg kw_config_skip_indent(struct kw_arg line) {
-    while (line.len > 0 && memchr(" \t\r", line.data[0], 3)) line = (struct kw_arg){line.data + 1, line.len - 1};
+    while (line.len > 0 && line.data[0] != '\0' && strchr(" \t\r", line.data[0]))
+        line = (struct kw_arg){line.data + 1, line.len - 1};
     return line;
 }
 

@@ -255,7 +255,7 @@ static void check_settings(struct kw_cli_doctor *doctor) {
     if (stored == NULL)
         kw_cli_line_add(&doctor->skipped, "Stored Redis settings, because the metadata service did not return them.");
     for (size_t i = 0; i + 1 < kw_redis_len(stored); i += 2) {
-        check_setting(doctor, kw_redis_string(stored->element[i]), kw_redis_string(stored->element[i + 1]));
+        check_setting(doctor, kw_redis_string(kw_redis_at(stored, i)), kw_redis_string(kw_redis_at(stored, i + 1)));
     }
 }
 
