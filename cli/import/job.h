@@ -319,7 +319,7 @@ bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last);
 /* Continues an import as `export --reverse` (export.c), to its source, which accepts `login`. Returns an exit code. */
 int kw_cli_export_reverse(struct kw_cli_context *cli, const struct kw_cli_login *login, unsigned share);
 
-/* ---- Output (output.c) */
+/* ---- Output (output.c and outcome.c) */
 
 /* Prints a line of progress, unless it has just done so. */
 void kw_import_show_progress(struct kw_import_job *job);

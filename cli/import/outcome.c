@@ -1,0 +1,72 @@
+/* Prints the outcome of a job, also for the command that has requested its cutover. */
+#include <stdio.h>
+
+#include "cli/import/job.h"
+#include "cli/lib/format.h"
+#include "cli/lib/report.h"
+
+enum { REJECTED_SHOWN = 20 };
+
+static void report_keys(const struct kw_import *import) {
+    const char *noun = import->job->options->noun;
+    char shown[KW_IMPORT_SHOWN];
+    size_t rejected = import->rejected.table.count;
+    const struct kw_import_key *key = import->rejected.first;
+    for (unsigned i = 0; key != NULL && i < REJECTED_SHOWN; i++, key = key->next)
+        kw_report_key_error("Cannot copy key %s: %s", kw_import_key_format(key, shown), key->reason);
+    if (rejected > 0)
+        kw_report_error("The %s lacks %zu key%s of %s. Change or delete each of them on the source, or use a server "
+                        "version that supports it. Then run the same command again.",
+                        noun, rejected, KW_CLI_PLURAL(rejected), import->address);
+}
+
+static json_t *databases_json(const struct kw_import_job *job) {
+    json_t *databases = json_array();
+    for (int database = 0; database < KW_DATABASES_MAX; database++) {
+        if (job->claimed >> database & 1) json_array_append_new(databases, json_integer(database));
+    }
+    return databases;
+}
+
+static void print_databases(const struct kw_import_job *job) {
+    const char *separator = job->claimed & (job->claimed - 1) ? " in databases " : " in database ";
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        if ((job->claimed >> database & 1) == 0) continue;
+        (void)printf("%s%u", separator, database);
+        separator = ", ";
+    }
+}
+
+static int report(const struct kw_import_job *job, bool json) {
+    unsigned long long keys = job->keys, copied = 0, rejected = 0;
+    const struct kw_import_options *options = job->options;
+    if (kw_import_failed(job)) kw_report_error("%s", job->error);
+    for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        report_keys(import);
+        copied += import->copied;
+        rejected += import->rejected.table.count;
+    }
+    bool failed = kw_import_failed(job) || rejected > 0, complete = job->complete && !failed;
+    if (json) {
+        kw_cli_json_print(json_pack("{sI so sI sI sb sb}", "keys", keys, "databases", databases_json(job), "copied",
+                                    copied, "refused", rejected, "complete", complete, "switched", job->switched));
+    } else if (job->switched || complete) {
+        (void)printf("All keys have been copied: %llu", keys);
+        print_databases(job);
+        if (job->switched)
+            (void)printf(". Point your clients at %s%s.\n", options->target_is_proxy ? "a proxy, such as " : "",
+                         options->target);
+        else
+            (void)puts(". Until your clients move, run the same command again to copy later changes, or add --switch "
+                       "to cut over.");
+    } else if (!failed) {
+        (void)printf("The %s is incomplete. Run the same command again to resume.\n", options->noun);
+    }
+    if (!json) kw_import_switch_report(job);
+    return complete ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+int kw_import_job_report(struct kw_import_job *job) {
+    if (job->request.action == KW_IMPORT_SWITCH) kw_import_respond(job, report);
+    return report(job, kw_cli.json);
+}
