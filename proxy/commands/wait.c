@@ -50,8 +50,7 @@ static void wait_free(void *context) {
 
 static void report_loss(struct kw_pipeline *pipeline, struct kw_str *out) {
     pipeline->writes_lost = false;
-    pipeline->loss_reported = true;
-    pipeline->written = (struct kw_written){0};
+    pipeline->written = (struct kw_written){.loss_reported = true};
     kw_str_resp_error(out, "INDOUBT A primary restarted or failed over after this connection wrote to it. Earlier "
                            "writes may be lost. Check or repeat them before you wait again.");
 }
@@ -217,11 +216,11 @@ static void check_histories(struct kw_worker *worker KW_UNUSED, struct kw_reques
 void kw_cmd_wait(struct kw_command_call *call) {
     struct kw_pipeline *pipeline = &call->session->pipeline;
     const struct kw_arg *timeout = &call->argv[call->argc - 1];
-    if (pipeline->writes_lost || (pipeline->loss_reported && !pipeline->written.ranges)) {
+    if (pipeline->writes_lost || (pipeline->written.loss_reported && !pipeline->written.ranges)) {
         report_loss(pipeline, call->out);
         return;
     }
-    pipeline->loss_reported = false;
+    pipeline->written.loss_reported = false;
     struct wait *wait = kw_malloc(sizeof(*wait));
     *wait = (struct wait){.pipeline = pipeline, .count = call->argc - 2, .lowest = {INT64_MAX, INT64_MAX}};
     KW_ASSERT(wait->count <= WAITAOF_COUNTS && !pipeline->writes);

@@ -37,8 +37,9 @@ struct kw_written {
     uint16_t slots[KW_WRITTEN_SLOTS]; /* distinct */
     uint16_t unconfirmed;             /* a bit for each of `slots` that was written since the last successful WAIT */
     uint8_t count;                    /* of `slots` */
-    bool unlisted;                    /* it has also written to other slots */
-    bool unlisted_unconfirmed;        /* and has done so since the last successful WAIT */
+    bool loss_reported : 1;           /* the last WAIT has reported that earlier writes may be lost */
+    bool unlisted : 1;                /* it has also written to other slots */
+    bool unlisted_unconfirmed : 1;    /* and has done so since the last successful WAIT */
     uint8_t confirmed[3];             /* the result of that call: the count of WAIT, or the two of WAITAOF */
 };
 
@@ -100,7 +101,6 @@ struct kw_pipeline {
     bool stalls_link : 1;     /* a link is paused until this client reads */
     bool leaving : 1;         /* a drain closes it between requests; see kw_flow_is_leaving() */
     bool writes_lost : 1;     /* one of its writes may be lost, and WAIT has not reported that yet */
-    bool loss_reported : 1;   /* the last WAIT has reported it */
     bool has_outdated : 1;    /* the queue may have an outdated request; see families/remap_requests.h */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */

@@ -150,7 +150,7 @@ static void put_lease(void *record, const struct kw_lock_session *lease) {
 static void put_writes(struct kw_args *record, const struct kw_pipeline *pipeline) {
     kw_record_put_number(record, "written", pipeline->written.ranges);
     kw_record_put_flag(record, "writes-lost", kw_wait_may_have_lost(pipeline));
-    kw_record_put_flag(record, "loss-reported", pipeline->loss_reported);
+    kw_record_put_flag(record, "loss-reported", pipeline->written.loss_reported);
     for (const struct kw_node *node = pipeline->worker->nodes; node && pipeline->written.ranges; node = node->next) {
         if (!node->serves_slots && kw_node_may_have_keys(node)) kw_record_put_text(record, "importer", node->addr);
     }
@@ -255,7 +255,7 @@ static void restore_writes(struct kw_pipeline *pipeline, struct kw_record record
     pipeline->written.ranges = kw_record_number(record, "written");
     if (pipeline->written.ranges) kw_written_add(&pipeline->written, -1);
     pipeline->writes_lost = kw_record_find(record, "writes-lost") != NULL;
-    pipeline->loss_reported = kw_record_find(record, "loss-reported") != NULL;
+    pipeline->written.loss_reported = kw_record_find(record, "loss-reported") != NULL;
     for (const struct kw_arg *addr; (addr = kw_record_next(&record, "importer"));) {
         struct kw_node *node = kw_node_find(pipeline->worker, addr->data, addr->len);
         if (node) node->redirected_us = kw_worker_now_us(pipeline->worker);
