@@ -466,6 +466,7 @@ static void test_wait_outlives_its_connection_during_shutdown(void **state) {
     struct kw_meta_settings settings = {0};
     struct kw_api api = {
         .options = {.settings = &settings, .features = features}, .feature_states = states, .leases = fixture.leases};
+    api.raft_node = (struct kw_raft_node *)&fixture; /* any address, because its functions are wrapped */
     struct kw_api_session session = {.api = &api, .resp = 2};
     struct kw_arg args[] = {arg("l"), arg("OWNER"), arg("bob"), arg("PX"), arg("1000"), arg("WAIT"), arg("1000")};
     struct kw_api_call call = {.api = &api,
