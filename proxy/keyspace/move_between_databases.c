@@ -279,7 +279,7 @@ bool kw_copy_run_renamed(struct kw_call *call) {
     struct kw_session *session = call->session;
     bool moves = call->cmd->serving->handler == KW_HANDLER_move;
     const struct kw_arg *database = moves ? &call->argv[2] : database_option(call->argv, call->argc);
-    if (database && kw_arg_is(database, "0"))
+    if ((moves || database) && kw_arg_is(database, "0"))
         kw_family_require_replicas(session->worker, call, &call->argv[moves ? 1 : 2]); /* the destination */
     /* These two keys belong to different databases. FENCED does not support that, which map_copy() reports. */
     if (kw_name_rule(call->cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
