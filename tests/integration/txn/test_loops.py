@@ -51,7 +51,7 @@ class Loops(ComparisonTest):
         commands += [(name, "%s:%d" % (kind, id_), *rest) for kind, (name, *rest) in KINDS.items() for id_ in set(ids) if id_ % 5]
         commands += [("SET", "%s:%d" % (kind, id_), "odd") for kind in KINDS for id_ in odd_ids]
         # FLUSHALL briefly reserves each node. This transaction waits for that, so that no hop is repeated.
-        commands += [("MSETNX", "a", 1, "b", 1, "c", 1), ("DEL", "a", "b", "c")]
+        commands += [("MULTI",), ("DEL", "a"), ("DEL", "b"), ("DEL", "c"), ("EXEC",)]
         with self.reference.client() as plain:
             for client in (self.c, plain):
                 self.assertNoErrors(client.pipeline(commands))
