@@ -25,7 +25,7 @@
 #include "proxy/core/worker.h"
 
 enum { SENDERS = 512, PROBES = 8, EXECUTIONS = 2048, NAME_SIZE = KW_SCRIPT_TITLE_SIZE, PREFIX_DEPTH = 2 };
-enum { WINDOW_S = 60, SLOW_SCRIPT_US = 100 * 1000, QUEUED_COMMANDS_MAX = 16 };
+enum { WINDOW_S = 60, SLOW_SCRIPT_US = 100 * 1000, QUEUED_COMMANDS_MAX = 16, SMALL_BYTES = 16 * 1024 };
 /* A command is worth a warning if it has run this often, and for this share, of the last few seconds. Two calls are
  * enough if they took half of that time. */
 enum { WARNING_S = 15, WARNING_CALLS = 3, WARNING_PERCENT = 10 };
@@ -99,6 +99,10 @@ static struct kw_arg logged_part(struct kw_arg arg) {
 
 static uint64_t hash_of(struct kw_arg arg) {
     return (uint64_t)arg.len << 32 | kw_crc32(0, arg.data, logged_part(arg).len);
+}
+
+static uint64_t hash_of_node(const char *address) {
+    return kw_hash(address, strlen(address));
 }
 
 static void copy_name(char out[NAME_SIZE], struct kw_arg name) {
@@ -196,12 +200,12 @@ static void mark_slot(struct kw_executions *all, int slot) {
     if (!(atomic_load(&all->slots[bit / 64]) & mask)) atomic_fetch_or(&all->slots[bit / 64], mask);
 }
 
-struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct kw_request *req) {
+static KW_NOINLINE struct kw_execution_id remember_commands(struct kw_worker *worker, const struct kw_request *req,
+                                                            bool is_spread) {
     struct kw_execution_id id = {0};
     const struct kw_request *sent =
         !req->has_call && req->group && req->group->part_count && req->group->parts[0] ? req->group->parts[0] : req;
     struct kw_arg frames = kw_frame_head(&sent->frame), argv[KW_EXECUTION_ARGS];
-    bool is_spread = req->group || req->flags & KW_REQF_LOCAL;
     for (unsigned i = 0; i <= req->skip_total && i <= QUEUED_COMMANDS_MAX && frames.len > 0; i++) {
         struct origin origin;
         size_t argc = read_command(&frames, argv, i == req->skip_total);
@@ -213,10 +217,19 @@ struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct
         origin.operation = hash_of(kw_arg_of(req->script->runtime.sha1)); /* the script that its hops run */
         remember(worker, &origin, req->script, true);
     }
+    return id;
+}
+
+/* Every request is slow on an overloaded proxy, so it must not spend time on those that can only have waited. */
+struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct kw_request *req) {
+    bool is_spread = req->group || req->flags & KW_REQF_LOCAL;
+    bool is_small_read = !is_spread && req->cmd->flags & KW_CMD_FAST && req->cmd->flags & KW_CMD_READONLY &&
+                         kw_frame_bytes(&req->frame) + req->reply_bytes < SMALL_BYTES;
+    struct kw_execution_id id = is_small_read ? (struct kw_execution_id){0} : remember_commands(worker, req, is_spread);
     mark_slot(worker->server->executions, is_spread ? -1 : req->slot);
     const struct kw_topology *topology = worker->topology;
     if (topology && !is_spread && !req->skip_total && req->slot >= 0 && topology->owner[req->slot] >= 0)
-        id.node = hash_of(kw_arg_of(topology->nodes[topology->owner[req->slot]].addr));
+        id.node = hash_of_node(topology->nodes[topology->owner[req->slot]].addr);
     return id;
 }
 
@@ -294,7 +307,7 @@ void kw_executions_add(struct kw_executions *all, const char *node, uint64_t wal
     if (!logged.cmd || kw_command_is_hidden(logged.cmd->name, logged.cmd->name_len)) return;
     run.origin = find_senders(all, &logged);
     if (is_monitoring(&run.origin)) return;
-    run.id.node = hash_of(kw_arg_of(node));
+    run.id.node = hash_of_node(node);
     run.kind = kw_fnv1a_text(kw_fnv1a_text((uint32_t)(logged.operation ^ logged.operation >> 32), logged.prefix), node);
     snprintf(run.node, sizeof(run.node), "%s", node);
     if (us >= SLOW_SCRIPT_US && run.origin.script[0] && run.origin.user[0]) {
@@ -328,7 +341,7 @@ uint64_t kw_executions_explain(struct kw_executions *all, const struct kw_execut
                                uint64_t total_us, struct kw_str *blocker) {
     const struct execution *longest = NULL;
     uint64_t own_us = 0;
-    if (!id->operation) return 0;
+    if (!id->operation && !id->node) return 0;
     uv_mutex_lock(&all->lock);
     for (size_t i = 0; i < all->count; i++) {
         const struct execution *run = &all->ring[i];
