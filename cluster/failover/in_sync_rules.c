@@ -64,17 +64,17 @@ static bool is_behind(const struct kw_sync_watch *watch, const struct kw_sync_in
 static enum kw_sync next_sync(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
     if (input->replica && input->replica->diverged) return KW_SYNC_OUT;
     bool caught_up = watch->reached_ms >= watch->since_ms && input->now_ms - watch->reached_ms < CAUGHT_UP_MS;
+    /* After a full sync, the append-only file has the earlier data until it is rewritten. */
+    bool has_saved = input->replica && !input->replica->aof_rewriting && !input->replica->aof_stale;
     if (input->sync == KW_SYNC_OUT) {
         bool can_promise = !input->leased || (input->replica && input->replica->lease == KW_LEASE_HELD);
-        /* After a full sync, the append-only file has the earlier data until it is rewritten. */
-        bool has_saved = input->replica && !input->replica->aof_rewriting && !input->replica->aof_stale;
         return caught_up && can_promise && has_saved ? KW_SYNC_JOINING : KW_SYNC_OUT;
     }
     if (is_behind(watch, input)) return KW_SYNC_OUT;
     /* A grant from this leader has voided any delayed one that omits the replica. */
     bool guards_lease = !input->leased || (input->granted_ms >= watch->since_ms && input->confirmed);
     bool announced = watch->reached_ms >= watch->since_ms + ANNOUNCE_MS;
-    return caught_up && guards_lease && announced ? KW_SYNC_IN : input->sync;
+    return caught_up && has_saved && guards_lease && announced ? KW_SYNC_IN : input->sync;
 }
 
 static void add_sample(struct kw_sync_watch *watch, const struct kw_sync_input *input) {

@@ -33,6 +33,7 @@ static void test_replica_changes_its_place(void **state KW_UNUSED) {
         {{.sync = KW_SYNC_OUT, .replica = foreign}, KW_SYNC_OUT, NEVER},
         {{.sync = KW_SYNC_OUT, .replica = LINKED(.offset = 100, .aof_stale = 1)}, KW_SYNC_OUT, NEVER},
         {{.sync = KW_SYNC_JOINING, .replica = level}, KW_SYNC_IN, 750},
+        {{.sync = KW_SYNC_JOINING, .replica = LINKED(.offset = 100, .aof_stale = 1)}, KW_SYNC_JOINING, NEVER},
         {{.sync = KW_SYNC_JOINING, .replica = behind}, KW_SYNC_OUT, KW_SYNC_LAG_MS},
         {{.sync = KW_SYNC_IN, .replica = level}, KW_SYNC_IN, NEVER},
         {{.sync = KW_SYNC_IN, .replica = behind}, KW_SYNC_OUT, KW_SYNC_LAG_MS},
