@@ -102,7 +102,7 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
         next->action = KW_MIGRATION_MARK;
     } else if (progress->unconfirmed) {
         next->action = KW_MIGRATION_CONFIRM;
-        next->why = "the source or target shard has no replica with the latest keys yet";
+        next->why = KW_MIGRATION_REPLICA_REASON;
     } else if (!progress->opened) {
         next->action = KW_MIGRATION_ACCEPT;
     } else if (progress->copy == KW_COPY_RUNNING && progress->batch <= KW_BATCH_LOCKED) {

@@ -9,6 +9,8 @@
 
 #include "cluster/migration/operation_record.h"
 
+#define KW_MIGRATION_REPLICA_REASON "the source or target shard has no replica with the latest keys yet"
+
 enum {
     /* A command that arrives later than this has no effect, so nothing is in flight after this time. */
     KW_MIGRATION_EXPIRE_MS = 300,

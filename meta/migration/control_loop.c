@@ -22,8 +22,9 @@
 #include "meta/failover/migration_handover.h"
 #include "meta/families/move.h"
 
-enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
-enum { REPLY_MAX = 256 << 20 }; /* one reply has the code of all function libraries */
+enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, AFFINITY_CHECK_MS = 1000 };
+enum { COMMAND_TIMEOUT_MS = 2500 }; /* Valkey's SETSLOT waits 2 seconds for a replica before it reports that */
+enum { REPLY_MAX = 256 << 20 };     /* one reply has the code of all function libraries */
 enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
 
 /* ---- connections to the two primaries */

@@ -144,9 +144,10 @@ bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply)
     static struct kw_log_limit limit;
     if (!kw_redis_is(reply, REDIS_REPLY_ERROR)) return reply != NULL;
     if (strstr(reply->str, "already the owner")) return true; /* the change was already made */
-    if (kw_module_is_rejection(reply->str)) {
+    bool is_locked = kw_module_is_rejection(reply->str);
+    if (is_locked || kw_redis_is_error(reply, "NOREPLICAS")) {
         mig->step_rejected = true;
-        kw_migration_record_stall(mig, false, locked_reason);
+        kw_migration_record_stall(mig, false, is_locked ? locked_reason : KW_MIGRATION_REPLICA_REASON);
         return false;
     }
     if (kw_redis_is_error(reply, "ERR too late") || kw_redis_is_error(reply, "IOERR")) extend_expiry(mig);
