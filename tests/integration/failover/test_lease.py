@@ -637,12 +637,16 @@ class InSyncSet(Base):
         self.meta.wait_in_sync()
         self.wait_copied(self.replica, 2 * WRITES)
 
-    def test_a_replica_joins_only_with_a_complete_append_only_file(self):
-        """Otherwise it could be promoted, restart with its earlier data, and overwrite an intact replica."""
-        self.replica("CONFIG", "SET", "rdb-key-save-delay", 3000000)  # microseconds; stretches the rewrite
+    def sync_with_slow_rewrite(self, delay_us):
+        """The replica loads from the socket, because Valkey 9.1 would use a stored snapshot instead of a rewrite."""
+        self.replica("CONFIG", "SET", "rdb-key-save-delay", delay_us, "repl-diskless-load", "swapdb")
         self.remove_from_set()
         self.primary("DEBUG", "CHANGE-REPL-ID")
         self.replica.thaw()
+
+    def test_a_replica_joins_only_with_a_complete_append_only_file(self):
+        """Otherwise it could be promoted, restart with its earlier data, and overwrite an intact replica."""
+        self.sync_with_slow_rewrite(3000000)
         self.meta.wait_in_sync()
         persistence = self.replica.info("persistence")
         self.assertEqual(persistence["aof_rewrite_in_progress"], "0")
@@ -650,10 +654,7 @@ class InSyncSet(Base):
 
     def test_an_append_only_file_from_before_a_full_sync_does_not_overwrite_the_former_primary(self):
         """The replica is promoted, and crashes, before it has rewritten the file."""
-        self.replica("CONFIG", "SET", "rdb-key-save-delay", 600000000)  # microseconds
-        self.remove_from_set()
-        self.primary("DEBUG", "CHANGE-REPL-ID")
-        self.replica.thaw()
+        self.sync_with_slow_rewrite(600000000)
         self.wait_copied(self.replica, 2 * WRITES)
         self.primary.kill()
         self.service.keyway("FAILOVER", self.primary.id, "FORCE")

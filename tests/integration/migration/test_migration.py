@@ -452,7 +452,9 @@ class Migration(harness.ProxyTest):
         def rejoin(node):
             path = pathlib.Path(node.dir, "nodes.conf")
             wrong = next(row for row in self.primaries() if re.search(row["id"] + r" \S+ master", path.read_text()))
-            path.write_text(re.sub(r"myself,master\S* - (.*connected).*", r"myself,slave %s \1" % wrong["id"], path.read_text()))
+            table = re.sub(r"myself,master\S* - (.*connected).*", r"myself,slave %s \1" % wrong["id"], path.read_text())
+            shards = dict(re.findall(r"(?m)^(\w+) \S*(shard-id=\w+)", table))  # a replica must have its primary's
+            path.write_text(table.replace(shards[node.id], shards[wrong["id"]]) if shards else table)
             node.start()
             wait_until(lambda: not wrong["address"].endswith(":" + node.info("replication")["master_port"]), 30, "the node to be reassigned to its shard")
             wait_until(lambda: node.info("replication")["master_link_status"] == "up", 30, "the node to sync")
