@@ -100,7 +100,7 @@ static void on_loading(uint64_t phase) {
     start_term();
     kw_startup_allow_replay();
     kw_lease_enforce(); /* a node that loads its data reads the cluster bus, but does not run its event loop */
-    kw_fence_recheck();
+    kw_fence_on_loading();
     kw_divergence_on_loading(phase);
     kw_aof_on_loading(phase == RM_LOADING_ENDED);
     kw_databases_on_loading();

@@ -61,15 +61,19 @@ static void drop_slots(const kw_node_table *table) {
 
 /*
  * Any claim wins an unassigned slot, even that of the primary that this node has replaced. The node takes such slots
- * back, as it would have kept them. Those that were claimed with a later epoch stay there.
+ * back, as it would have kept them. Those that were claimed with a later epoch stay there. Fills in `table`.
  */
+static bool undo_stale_claims(kw_node_table *table) {
+    if (!kw_node_table_read(table, 0, NULL) ||
+        (kw_lease_file_is_enabled() && !kw_node_table_read(table, table->epoch, NULL)))
+        return false;
+    for (size_t i = 0; i < sizeof table->outbid.bits; i++) table->outbid.bits[i] &= kw_lease_file->dropped.bits[i];
+    return kw_node_table_change("DELSLOTSRANGE", &table->outbid, &table->assigned);
+}
+
 static bool restore_slots(void) {
     kw_node_table table;
-    if (!kw_node_table_read(&table, 0, NULL) ||
-        (kw_lease_file_is_enabled() && !kw_node_table_read(&table, table.epoch, NULL)))
-        return false;
-    for (size_t i = 0; i < sizeof table.outbid.bits; i++) table.outbid.bits[i] &= kw_lease_file->dropped.bits[i];
-    return kw_node_table_change("DELSLOTSRANGE", &table.outbid, &table.assigned) &&
+    return undo_stale_claims(&table) &&
            kw_node_table_change("ADDSLOTSRANGE", &kw_lease_file->dropped, &table.assigned) &&
            kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "c", "SAVECONFIG"), "save the node table");
 }
@@ -188,9 +192,11 @@ void kw_fence_on_peer_restore(const char *peer) {
 
 /*
  * After loading, the server takes the unassigned slots in which it has keys. They are dropped again at once, because a
- * former primary that loses only some of its slots deletes their keys, and it may have the better copy.
+ * former primary that loses only some of its slots deletes their keys, and it may have the better copy. Newer servers
+ * also delete the keys of the slots that other nodes have, so no stale claim may remain in the table.
  */
-void kw_fence_recheck(void) {
+void kw_fence_on_loading(void) {
+    if (!kw_slots_are_empty(&kw_lease_file->dropped)) (void)undo_stale_claims(&(kw_node_table){0});
     dropped_ms = 0;
 }
 

@@ -21,7 +21,7 @@ void kw_fence_lift(bool replica);
 void kw_fence_close_links(void);
 /* Handles the news that another node has taken its dropped slots back. It must have arrived on an inbound link. */
 void kw_fence_on_peer_restore(const char *peer);
-/* Makes the next kw_fence_apply() look for new claims. */
-void kw_fence_recheck(void);
+/* Protects the keys of the dropped slots, and makes the next kw_fence_apply() look for new claims. */
+void kw_fence_on_loading(void);
 /* The filter's replacement for PSYNC and SCAN. Replicas and proxies treat its error as temporary, and retry. */
 rm_command_fn kw_unleased_command;
