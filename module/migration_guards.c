@@ -80,6 +80,8 @@ static struct {
     bus_message message;
 } state;
 
+bool kw_handover_is_unreplicated;
+
 static uint64_t taken_window; /* the ID of the last window whose takeover this shard has seen, or 0 */
 static bool is_valkey;
 static kw_slot_set job_slots;
@@ -244,6 +246,12 @@ static void replicate_takeover(rm_context *context, void *data) {
     if (rm.ClusterEnableTrim) rm.ClusterEnableTrim(context);
 }
 
+void kw_handover_replicate(void) {
+    kw_handover_is_unreplicated = false;
+    replicate_takeover(kw_context, NULL);
+    (void)kw_call_succeeded(rm.Call(kw_context, "PING", "!"), NULL); /* sends what Replicate() has queued */
+}
+
 static void on_message(rm_context *context KW_UNUSED, const char *sender, uint8_t type, const unsigned char *payload,
                        uint32_t length) {
     bus_message message;
@@ -288,7 +296,9 @@ static void on_job(kw_job_event event, const char *name, int first_slot, const k
     if (event == KW_JOB_COMPLETED) {
         taken_window = state.window_id;
         if (rm.ClusterDisableTrim) rm.ClusterDisableTrim(kw_context);
-        replicate_takeover(kw_context, NULL);
+        /* A Redis target is running the source's last message, and would append it to its file as a write. */
+        kw_handover_is_unreplicated = !is_valkey && state.stage == TAKING;
+        if (!kw_handover_is_unreplicated) replicate_takeover(kw_context, NULL);
     }
     end_hold(event == KW_JOB_EXPORTING ? EXPORTING : event == KW_JOB_IMPORTING ? IMPORTING : IDLE);
     if (state.stage == IDLE) return;
@@ -299,6 +309,7 @@ static void on_job(kw_job_event event, const char *name, int first_slot, const k
 }
 
 void kw_handover_tick(bool is_timer) {
+    if (kw_handover_is_unreplicated) kw_handover_replicate();
     if (state.stage == IDLE) return;
     if (state.stage == EXPORTING && state.requested && rm.AvoidReplicaTraffic()) {
         state.stage = PAUSED;

@@ -16,6 +16,9 @@ bool kw_handover_filter(rm_command *command);
 void kw_handover_tick(bool is_timer);
 /* Forgets the permit and the job. */
 void kw_handover_reset(void);
+/* While this is set, call kw_handover_replicate() before any command, so that KW.TAKEN precedes its writes. */
+extern bool kw_handover_is_unreplicated;
+void kw_handover_replicate(void);
 void kw_handover_print_info(rm_info_context *info);
 
 /* ---- The tickets of MIGRATE, on the target of a migration that moves key by key */

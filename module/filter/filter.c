@@ -159,6 +159,7 @@ static KW_INLINE verdict catch_up(request *r) {
     /* A busy script must not find itself on a replica. */
     if (kw_takeover_is_due && kw_server_is_in_script() && !kw_text_is(r->name, "replconf")) kw_order_take_over_again();
     if (deferred.exists) kw_filter_settle();
+    if (kw_handover_is_unreplicated) kw_handover_replicate();
     if (rm.AvoidReplicaTraffic()) kw_pause_note_command();
     if (entered) entered = kw_server_is_in_script();
     /* A replica that catches up can apply an entire move and serve a read in one iteration of its event loop. */
