@@ -28,6 +28,7 @@
 #include "module/server/catalog.h"
 #include "module/server/clients.h"
 #include "module/server/info.h"
+#include "module/server/node_table.h"
 #include "module/server/replication.h"
 #include "module/server/stable_slots.h"
 #include "module/subscriber_counts.h"
@@ -268,7 +269,8 @@ static verdict hide_unleased_data(request *r) {
 }
 
 static verdict guard_replication(request *r) {
-    if (r->kind == CONFIG) (void)kw_divergence_check(); /* before RESETSTAT erases the evidence */
+    if (r->kind == CONFIG) (void)kw_divergence_check();           /* before RESETSTAT erases the evidence */
+    if (r->kind == CLUSTER) kw_node_redirect_setslot(r->command); /* it keeps the name */
     if (r->kind != REPLCONF) return PASS;
     kw_identity_check(r->command);
     kw_aof_on_replconf(r->command);

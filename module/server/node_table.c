@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "module/lib/resp.h"
+#include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/stable_slots.h"
 
@@ -18,20 +19,29 @@ const char *kw_node_primary_id(void) {
     return primary_id;
 }
 
-static bool is_listed_as_replica(char *primary) {
+static bool is_listed_as_replica(const char *id, char *primary) {
     int flags = 0;
-    rm.GetClusterNodeInfo(kw_context, own_id, NULL, primary, NULL, &flags);
+    rm.GetClusterNodeInfo(kw_context, id, NULL, primary, NULL, &flags);
     return flags & RM_NODE_REPLICA;
 }
 
 bool kw_node_read_role(void) {
     memset(primary_id, 0, sizeof primary_id);
     memcpy(own_id, rm.GetMyClusterID(), RM_NODE_ID_LENGTH);
-    return is_listed_as_replica(primary_id) || kw_server_is_replica();
+    return is_listed_as_replica(own_id, primary_id) || kw_server_is_replica();
 }
 
 bool kw_node_is_listed_as_replica(void) {
-    return is_listed_as_replica((char[sizeof primary_id]){0});
+    return is_listed_as_replica(own_id, (char[sizeof primary_id]){0});
+}
+
+void kw_node_redirect_setslot(rm_command *cluster) {
+    enum { NODE = 4 }; /* CLUSTER SETSLOT slot action node */
+    char primary[sizeof primary_id] = "";
+    if (primary_id[0] && rm.CommandFilterArgsCount(cluster) > NODE && kw_argument_is(cluster, 1, "setslot") &&
+        kw_argument(cluster, NODE).length == RM_NODE_ID_LENGTH &&
+        is_listed_as_replica(kw_argument(cluster, NODE).bytes, primary) && primary[0])
+        kw_argument_replace(cluster, NODE, (kw_text){primary, RM_NODE_ID_LENGTH});
 }
 
 /* `fields` starts at a node's flags: flags, primary, ping, pong, epoch, link state, slots. */

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "module/lib/slots.h"
+#include "module/server/api.h"
 
 /* These IDs are from the last kw_node_read_role(). They are empty outside of a cluster, and until the first event. */
 const char *kw_node_own_id(void);
@@ -9,6 +10,11 @@ const char *kw_node_primary_id(void); /* also empty unless the node is a replica
 /* Returns true for a replica. One that has just started is listed as such, but does not replicate yet. */
 bool kw_node_read_role(void);
 bool kw_node_is_listed_as_replica(void);
+/*
+ * Valkey replicates SETSLOT. Around a failover, a replica may not list the named node as a primary, and would reject
+ * the command. This names the node's primary instead.
+ */
+void kw_node_redirect_setslot(rm_command *cluster);
 
 /* What CLUSTER NODES says about the slots. */
 typedef struct {

@@ -173,3 +173,18 @@ class Upgrade(Base):
         self.upgrade(old[0])
         self.assertEqual(c("RPUSH", "{a}ledger", "paid"), 2)
         self.assertEqual(old[0]("DBSIZE"), 3)
+
+
+class ReplicatedSlotMarks(unittest.TestCase):
+    def test_a_mark_may_name_a_node_that_is_now_a_replica(self):
+        """Valkey replicates SETSLOT. A replica that lags runs it after it has heard of the other shard's failover."""
+        cluster = Cluster(2, 1, 60000, program=newer_server("valkey-9.1"))
+        self.addCleanup(cluster.stop)
+        primary, successor, replica, replaced = cluster.nodes
+        wait_until(lambda: harness.replicas_online(cluster.nodes) == 2, 30, "the replicas")
+        wait_until(lambda: "slave " + successor.id in replica("CLUSTER", "NODES").decode(), 30, "the replica to know the roles")
+        for slot, state, mark in ((0, "MIGRATING", "->-"), (16383, "IMPORTING", "-<-")):
+            primary("DEBUG", "REPLICATE", "CLUSTER", "SETSLOT", slot, state, replaced.id)
+            expected = "[%d%s%s]" % (slot, mark, successor.id)
+            wait_until(lambda: expected in replica("CLUSTER", "NODES").decode(), 10, "the mark")  # noqa: B023
+        self.assertEqual(replica.info("stats")["unexpected_error_replies"], "0")
