@@ -28,6 +28,7 @@ static const uint64_t REPAIR_INTERVAL_US = 5ULL * 60 * 1000 * 1000;
 static long long known_errors; /* the last value of the counter, which CONFIG RESETSTAT lowers */
 static bool has_left;          /* this process has left the history since it diverged */
 static bool is_copying;        /* the current load is a full synchronization */
+static bool is_replaying;      /* Valkey loads its own file, and may reject the records of old slot imports */
 static uint64_t next_repair_us;
 
 /* Returns true if the counter has changed to a value other than 0 since the last call. */
@@ -40,7 +41,7 @@ static bool has_new_errors(void) {
 
 bool kw_divergence_check(void) {
     if (!kw_node_own_id()[0]) return false;
-    if (has_new_errors() && kw_node_primary_id()[0] && !kw_lease_file->is_diverged) {
+    if (has_new_errors() && !is_replaying && kw_node_primary_id()[0] && !kw_lease_file->is_diverged) {
         rm.Log(kw_context, "warning",
                "This replica has rejected a write of its primary. It confirms no writes and is not promoted "
                "automatically until a full synchronization. If the primary runs a newer release, upgrade this node.");
@@ -73,6 +74,8 @@ void kw_divergence_on_loading(uint64_t phase) {
         if (kw_lease_file->is_diverged) kw_lease_file_save_diverged(false);
         has_left = false;
     }
+    if (is_replaying) (void)has_new_errors();
+    is_replaying = phase == RM_LOADING_FROM_AOF && kw_info_is_valkey();
     is_copying = phase == RM_LOADING_FROM_PRIMARY;
 }
 

@@ -87,6 +87,21 @@ def rejects_intact_file(program):
         return subprocess.run([program.removesuffix("server") + "check-aof", manifest], capture_output=True).returncode != 0
 
 
+def rejects_replayed_import(program):
+    cluster = harness.Cluster(2, 0, program=program, module=False)
+    try:
+        source, target = cluster.nodes
+        for owner, heir, last_slot in ((source, target, 1), (target, source, 0)):
+            with owner.client() as c:
+                if isinstance(c("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, last_slot, "NODE", heir.id), ReplyError):
+                    return False
+                wait_until(lambda: all(b"success" in job for job in c("CLUSTER", "GETSLOTMIGRATIONS")), what="the migration")
+        restart_cleanly(target)
+        return "CRITICAL" in target.log_tail(100)
+    finally:
+        cluster.stop()
+
+
 def replicates_hsetex(program):
     with Server(program) as primary, Server(program) as replica, primary.client() as c:
         follow(replica, primary)
@@ -113,6 +128,7 @@ PROBES = {
     "expires hash fields": expires_fields_while_loading,
     "ignores an `HPERSIST`": ignores_late_hpersist,
     "rejects an intact": rejects_intact_file,
+    "about `syncslots`": rejects_replayed_import,
     "as `HSETEX`": replicates_hsetex,
     "replies twice": replies_twice,
     "`MSETEX` runs": runs_msetex_without_the_slot,

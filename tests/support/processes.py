@@ -24,6 +24,7 @@ import ctypes
 import glob
 import os
 import random
+import re
 import shutil
 import signal
 import socket
@@ -41,6 +42,8 @@ _CRASH_SIGNALS = {signal.SIGSEGV, signal.SIGABRT, signal.SIGBUS, signal.SIGILL, 
 _STOP_SIGNALS = {signal.SIGTERM, signal.SIGINT, signal.SIGKILL}
 _SANITIZER_MARKERS = ("AddressSanitizer", "LeakSanitizer", "ThreadSanitizer", "UndefinedBehaviorSanitizer", "runtime error:")
 _CRITICAL_MARKER, _CRASH_MARKER = "== CRITICAL ==", "BUG REPORT START"
+# Valkey checks the record of an old import against the current node table. It has no data (tests/servers/test_known_faults.py).
+_REPLAYED_IMPORT = re.compile(r"AOF-loading-client: '(Slot \d+ has no node served|Requested slots span|No such slot migration job).*\|syncslots'")
 _LOG_LINES = 60
 _STOP_TIMEOUT = 60  # seconds
 _PR_SET_PDEATHSIG = 1
@@ -207,7 +210,7 @@ def check_node_text(path, text, expected=()):
     """Records a failure for the first crash report or unexpected CRITICAL line in a part of a Redis server's log."""
     lines = text.splitlines()
     for i, line in enumerate(lines):
-        if _CRASH_MARKER in line or (_CRITICAL_MARKER in line and not any(part in line for part in expected)):
+        if _CRASH_MARKER in line or (_CRITICAL_MARKER in line and not _REPLAYED_IMPORT.search(line) and not any(part in line for part in expected)):
             what, after = ("Crash report", _LOG_LINES) if _CRASH_MARKER in line else ("CRITICAL line", 5)
             _failures.append("%s in the node log %s:\n%s" % (what, path, "\n".join(lines[max(0, i - 10) : i + after])))
             return

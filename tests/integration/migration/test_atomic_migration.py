@@ -4,6 +4,7 @@ import collections
 import contextlib
 import os
 import re
+import signal
 import socket
 import subprocess
 import time
@@ -16,6 +17,7 @@ from harness import Cluster, Proxy, Worker, lock_hash, newer_server, slot_of, wa
 from meta_harness import SECRET, MetaCluster, pairs
 from migration_harness import set_gossip
 from notifications import Subscriber
+from stale_claims import capture_heartbeat, deliver
 
 LIBRARY = "#!lua name=versioned\nredis.register_function('version', function() return %d end)"
 MOVED, ABORTED = ("completed", "success"), ("canceled", "cancelled", "failed")  # states of a job
@@ -576,6 +578,52 @@ class Faults:
         self.delay_handover(False)
         self.finish()
         self.assert_moved_atomically(replica)
+
+    def test_restart_keeps_the_keys_of_a_dropped_slot_that_a_stale_claim_has_won(self):
+        """With an epoch that the leader does not know, the target drops its slots before it replays the import."""
+        self.start()
+        self.meta.leader().keyway("FAILOVER", "PAUSE")  # the target then stays the primary
+        self.c.ok("SET", self.cluster.key(1), "kept")  # the leader would not trust an empty primary
+        stale_claim = capture_heartbeat(self.source)
+        self.begin()
+        self.finish()
+        resume_leader = self.stop_leader()
+        third = self.cluster.nodes[2]
+        wait_until(lambda: third("CLUSTER", "BUMPEPOCH") and b"BUMPED" in self.target("CLUSTER", "BUMPEPOCH"), 30, "a new epoch")
+        self.target.kill(signal.SIGTERM)
+        others = self.cluster.live_nodes()
+        for node in others:  # they would correct the claim
+            self.freeze(node)
+        deliver(stale_claim, [self.target.start()])
+        self.assertTrue(self.lists_as_owner(self.target, self.source.id))
+        self.target("CLUSTER", "SAVECONFIG")
+        self.target.restart()
+        self.assertFalse(self.lists_as_owner(self.target, self.target.id))
+        for node in others:
+            node.thaw()
+        resume_leader()
+        self.finish()
+        self.assertEqual(self.owners(), [self.target])
+
+    def test_replica_replays_imports_whose_slots_have_several_owners(self):
+        """Valkey rejects its own records of these jobs. That skips no write, and keeps no key of the canceled job."""
+        self.start()
+        replica, slots = self.replica_of(self.target), "%d-%d" % (self.slot, self.slot + 1)
+        self.delay_handover(True)
+        self.begin(slots)
+        self.wait_before_handover()
+        self.meta.leader().keyway("CANCEL", "move")
+        self.finish(moved=0)
+        self.delay_handover(False)
+        self.c.ok("DEL", self.names.pop())
+        self.begin()
+        self.finish()
+        self.write_on_target()
+        self.stop_leader()
+        replica.kill(signal.SIGTERM)
+        self.target.kill()
+        self.assertEqual(replica.start().info("keyway")["keyway_diverged"], "0")
+        self.assertEqual(self.key_count(replica), len(self.names) + 1)
 
 
 class Contents:
