@@ -223,8 +223,8 @@ int kw_failover_send_takeover(const struct kw_failover *failover, const char *id
 void kw_failover_print_outranked(struct kw_str *out, const struct kw_map *map, int shard);
 /* Sends the command of that action to node `id`. */
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
-/* Sends TAKEOVER after a quorum has confirmed that this node is the leader. */
-bool kw_failover_take_over(struct kw_failover *failover);
+/* Sends the current step, TAKEOVER or RESUME, after a quorum has confirmed that this node is the leader. */
+bool kw_failover_send_confirmed(struct kw_failover *failover);
 
 /* ---- manual failover requests */
 

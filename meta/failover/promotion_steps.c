@@ -10,7 +10,8 @@
 #include "meta/failover/migration_handover.h"
 #include "meta/leader/deadline.h"
 
-enum { CONFIRM_TIMEOUT_MS = 100 };
+/* The plan's input goes stale after this. A quorum that is too slow for a TAKEOVER must still be able to cancel. */
+enum { CONFIRM_TAKEOVER_MS = 100, CONFIRM_RESUME_MS = 1000 };
 
 static void on_recorded(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_failover *failover = ctx;
@@ -234,16 +235,19 @@ static void on_confirmed(void *ctx, int code, const struct kw_record_result *res
     uint64_t version = failover->op_version;
     if (failover->task.closing) code = KW_ECLOSED;
     if (!code) kw_failover_load_op(failover);
-    bool valid =
-        !code && failover->is_leader && version == failover->op_version &&
-        kw_clock_ms() - failover->step_started_ms < CONFIRM_TIMEOUT_MS; /* the plan's input goes stale after that */
-    if (!valid || !kw_failover_send_step(failover, failover->op.to, KW_DO_TAKEOVER))
-        kw_failover_step_done(failover, false);
+    bool promotes = failover->step.action == KW_DO_TAKEOVER;
+    bool valid = !code && failover->is_leader && version == failover->op_version &&
+                 kw_clock_ms() - failover->step_started_ms < (promotes ? CONFIRM_TAKEOVER_MS : CONFIRM_RESUME_MS);
+    const char *id = promotes ? failover->op.to : failover->op.from;
+    if (!valid || !kw_failover_send_step(failover, id, failover->step.action)) kw_failover_step_done(failover, false);
     kw_task_unref(&failover->task);
 }
 
-/* A new or recently paused leader may have a stale record. Confirm leadership before this irreversible step. */
-bool kw_failover_take_over(struct kw_failover *failover) {
+/*
+ * A new or recently paused leader may have a stale record. TAKEOVER is irreversible, and the RESUME of a
+ * cancellation could end the pause that a later leader relies on.
+ */
+bool kw_failover_send_confirmed(struct kw_failover *failover) {
     KW_ASSERT(failover->op_version && failover->op.step == KW_FAILOVER_PROMOTE);
     failover->step_started_ms = kw_clock_ms();
     if (kw_raft_node_read(failover->options.raft_node, on_confirmed, failover)) return false;
