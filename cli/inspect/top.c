@@ -121,16 +121,28 @@ static void row_subtract(struct top_row *row, const struct top_row *old) {
 
 /* ---- Replies */
 
+/* Returns true if the command, without its subcommand, is in a list that has a space on both sides of each name. */
+static bool is_listed(const char *name, const char *list) {
+    return strstr(list, KW_CLI_TEXT(" %.*s ", (int)strcspn(name, "|"), name)) != NULL;
+}
+
 /* Returns true for commands that proxies and tools use to monitor or manage the cluster. */
 static bool is_internal(const char *name) {
-    static const char *const list[] = {"info",   "ping",  "cluster", "latency", "replconf", "psync",    "config",
-                                       "client", "hello", "auth",    "command", "keyway",   "readonly", "role",
-                                       "dbsize", "acl",   "asking",  "wait",    "slowlog",  "kw.slots"};
-    size_t len = strcspn(name, "|");
-    for (size_t i = 0; i < KW_ARRAY_LEN(list); i++) {
-        if (strlen(list[i]) == len && strncmp(name, list[i], len) == 0) return true;
+    return is_listed(name, " info ping cluster latency replconf psync config client hello auth command keyway readonly "
+                           "role dbsize acl asking wait slowlog kw.slots kw.restrict kw.lease kw.families kw.pause ");
+}
+
+/*
+ * The metadata service probes the nodes with commands that applications use too, and a node counts both together. Its
+ * calls are taken for probes if they are few and fast, and no proxy has served that command.
+ */
+static bool has_only_probes(const struct top *top, const struct top_row *row) {
+    enum { CALLS_PER_S = 5, US_PER_S = 20000 };
+    if (!is_listed(row->name, " eval eval_ro setrange memory ")) return false;
+    for (size_t i = 0; i < top->count && top->sources[i].shard == 0; i++) {
+        if (row_of(&top->sources[i].delta, row->name)->calls > 0) return false;
     }
-    return false;
+    return (double)row->calls <= CALLS_PER_S * (top->seconds + 1) && (double)row->us <= US_PER_S * (top->seconds + 1);
 }
 
 /* Returns true if a command should be counted. Writes on a replica only repeat those of its primary. */
@@ -217,7 +229,7 @@ static void gauges_read(struct top_source *source, const char *info) {
     source->cpu_before_s = cpu_s;
 }
 
-static void receive_sample(struct top_source *source) {
+static void receive_sample(const struct top *top, struct top_source *source) {
     struct top_table now = {0};
     redisReply *info = source->at != NULL ? kw_cli_pool_node_reply(source->at) : NULL;
     redisReply *times = info != NULL && source->shard > 0 ? kw_cli_pool_node_reply(source->at) : NULL;
@@ -236,6 +248,7 @@ static void receive_sample(struct top_source *source) {
             struct top_row *row = row_of(&source->delta, now.rows[i].name);
             *row = now.rows[i];
             row_subtract(row, row_of(&source->before, row->name));
+            if (source->shard > 0 && has_only_probes(top, row)) source->delta.count--;
         }
         kw_free(source->before.rows);
         source->before = now;
@@ -276,7 +289,7 @@ static void top_sample(struct top *top) {
     top->seconds = top->sampled_ms > 0 ? (double)(now_ms - top->sampled_ms) / 1000 : 0;
     top->sampled_ms = now_ms;
     for (size_t i = 0; i < top->count; i++) request_sample(&top->sources[i]);
-    for (size_t i = 0; i < top->count; i++) receive_sample(&top->sources[i]);
+    for (size_t i = 0; i < top->count; i++) receive_sample(top, &top->sources[i]);
     find_busy_nodes(top);
 }
 

@@ -175,6 +175,15 @@ class Tools(Deployment):
             self.assertRegex(self.cli("doctor"), replica.addr + r" .*high replication lag")
             self.assertRegex(self.cli("top", "--once", "--interval", "100ms"), replica.addr + r" .* MB +[1-9][\d.]* K?B\n")
 
+    def test_top_does_not_count_probes(self):
+        def commands(interval):
+            return {row["command"]: row for row in json.loads(self.cli("top", "--once", "--json", "--interval", interval))["commands"]}
+
+        self.assertEqual(commands("6s").keys() & {"eval", "eval_ro", "setrange", "memory|usage"}, set())  # includes every probe
+        c = self.client()
+        with self.repeating(0.3, lambda: c.ok("SETRANGE", "rare", 0, "x")):
+            self.assertGreater(commands("2s")["setrange"]["p99_us"], 0)
+
     def test_internal_script_is_labeled(self):
         self.client().ok("EVAL", "--keyway\n" + harness.LUA_BUSY + "busy(0.1)", 0)
         wait_until(lambda: "keyway-internal" in str(self.client().ok("KEYWAY", "CULPRITS")))
