@@ -328,6 +328,28 @@ class Moves(MovesTest):
         with self.locked("app:{1}:key"):
             self.assertIn("A key was still locked", error())
 
+    def test_tryagain_does_not_name_an_earlier_change(self):
+        c = self.enterContext(self.start_proxy({**self.directives, "request-timeout": 500}).client())
+        names = (("app:%d:key" % i, "app:{%d}:key" % i) for i in range(100))
+        key, stored = next(both for both in names if len({self.cluster.owner(harness.slot_of(name)) for name in both}) == 1)
+        node = self.enterContext(self.cluster.owner(harness.slot_of(stored)).client())
+
+        def late_error():
+            """The first rejection arrives after the deadline, so the proxy has no time to query the node."""
+            node.cmd("DEBUG", "SLEEP", 0.51)
+            reply = c("GET", key)
+            node.read()
+            return reply.code == "TRYAGAIN" and reply.text
+
+        self.fill(100)
+        change = self.start_stalled_change(*SET)
+        wait_until(lambda: "A key family was still changing" in c("GET", key).text, 30, "TRYAGAIN")
+        self.allow_moves()
+        change.finish()
+        wait_until(lambda: isinstance(c("GET", key), bytes), 30, "the new name")
+        with self.locked(stored):
+            self.assertIn("A key was still locked", wait_until(late_error, 30, "TRYAGAIN"))
+
     def test_family_that_shadows_another(self):
         c, queued = self.c, self.connect(0)
         c.pipeline([("KEYWAY", "FAMILY", "SET", "jobs", "jobs:{*}:*"), SET, ("SET", "app:1:a", 10)])

@@ -1,6 +1,6 @@
 /*
  * Tests lock leases under a fake clock: expiry, leader changes, and notification of waiting clients. The Raft node is a
- * fake, and the test applies submitted records itself.
+ * fake, and the test applies submitted records itself. The last tests use that fake to check replies of other features.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -18,6 +18,7 @@
 #include "meta/api/api_internal.h"
 #include "meta/locks/commands.h"
 #include "meta/locks/lease_expiry.h"
+#include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/machine.h"
 #include "raft/node.h"
@@ -491,16 +492,109 @@ static void test_wait_outlives_its_connection_during_shutdown(void **state) {
     test_free(states[0]);
 }
 
+/* ---- replies of other features ---- */
+
+static struct {
+    const struct kw_api_feature *features[2];
+    void *state;
+    struct kw_meta_settings settings;
+    struct kw_api api;
+    struct kw_api_session session;
+} server;
+
+static void run_hook(int hook) {
+    if (server.features[0]->hooks[hook]) server.features[0]->hooks[hook](&server.api);
+}
+
+/* An unfinished reply keeps the later ones in the session, where the test can read them. */
+static void open_feature(const struct kw_api_feature *feature) {
+    server.features[0] = feature;
+    server.state = test_calloc(1, feature->state_size);
+    server.api = (struct kw_api){.options = {.settings = &server.settings, .features = server.features},
+                                 .feature_states = &server.state,
+                                 .loop = loop,
+                                 .references = 1,
+                                 .raft_node = (struct kw_raft_node *)&fixture};
+    server.session = (struct kw_api_session){.api = &server.api, .resp = 2};
+    run_hook(KW_API_ON_OPEN);
+    (void)kw_api_pending_new(&server.session, NULL, 0);
+}
+
+static void close_feature(void) {
+    server.session.head->done = true;
+    kw_api_pending_detach_all(&server.session);
+    run_hook(KW_API_ON_CLOSE);
+    uv_run(loop, UV_RUN_NOWAIT);
+    run_hook(KW_API_ON_FREE);
+    test_free(server.state);
+}
+
+static struct kw_api_pending *start_command(const char *name, struct kw_arg *args, size_t count) {
+    struct kw_api_call call = {.api = &server.api,
+                               .session = &server.session,
+                               .command = server.features[0]->commands,
+                               .args = args,
+                               .arg_count = count};
+    while (strcmp(call.command->name, name) != 0) call.command++;
+    call.command->run(&call);
+    return call.pending;
+}
+
+static void test_script_is_not_read_during_shutdown(void **state) {
+    (void)state;
+    struct kw_arg sha1 = arg("0123456789012345678901234567890123456789");
+    open_feature(&kw_scripts_feature);
+    struct kw_api_pending *pending = start_command("keyway|scripts|get", &sha1, 1);
+    kw_api_stop_serving(&server.api);
+    fixture.on_applied(pending, 0, &(struct kw_record_result){0});
+    assert_true(kw_starts_with(pending->reply.data, pending->reply.len, "-NOLEADER "));
+    close_feature();
+}
+
+static void test_damaged_stored_reply_is_not_overrun(void **state) {
+    (void)state;
+    static const struct {
+        const char *stored; /* as long as "+OK\r\n" */
+        size_t sent;
+    } cases[] = {{"$9\r\nx", 5}, {"+OK\r!", 0}};
+    struct kw_arg args[] = {arg("0"), arg("SET"), arg("k"), arg("v"), arg("PX"), arg("1000")};
+    struct kw_record prefix = kw_record_set(KW_META_CONFIG, KW_EMULATION_PREFIX_SETTING, "k", 1, KW_EXPECT_ANY);
+    kw_record_encode(&fixture.log, &prefix);
+    fixture.log_count++;
+    server.settings.prefix_user_quota = 1 << 20;
+    open_feature(&kw_lock_emulation_feature);
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        struct kw_api_pending *pending = start_command("keyway|recipe", args, KW_ARRAY_LEN(args));
+        struct kw_record_result result = {.version = apply_log()};
+        struct kw_emulation_reply stored;
+        assert_true(kw_emulation_reply(fixture.state, result.version, &stored));
+        assert_true(kw_arg_equals(stored.reply, "+OK\r\n"));
+        memcpy((char *)stored.reply.data, cases[i].stored, stored.reply.len);
+        fixture.on_applied(pending, 0, &result);
+        assert_int_equal(pending->reply.len, cases[i].sent);
+    }
+    close_feature();
+}
+
 int main(void) {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
     const struct CMUnitTest tests[] = {
-        TEST(test_lease_expires_after_ttl),        TEST(test_new_leader_restarts_leases),
-        TEST(test_lost_expiry_is_retried),         TEST(test_renewals_use_bounded_memory),
-        TEST(test_mass_expiry_is_paced),           TEST(test_leases_from_snapshot_expire),
-        TEST(test_waiters_are_notified),           TEST(test_multi_lock_grant_is_kept),
-        TEST(test_grant_before_await_notifies),    TEST(test_later_request_replaces_waiter),
-        TEST(test_disconnected_waiter_is_removed), TEST(test_new_leader_gives_waiters_grace_period),
-        TEST(test_previous_leader_grant_is_kept),  TEST(test_wait_outlives_its_connection_during_shutdown),
+        TEST(test_lease_expires_after_ttl),
+        TEST(test_new_leader_restarts_leases),
+        TEST(test_lost_expiry_is_retried),
+        TEST(test_renewals_use_bounded_memory),
+        TEST(test_mass_expiry_is_paced),
+        TEST(test_leases_from_snapshot_expire),
+        TEST(test_waiters_are_notified),
+        TEST(test_multi_lock_grant_is_kept),
+        TEST(test_grant_before_await_notifies),
+        TEST(test_later_request_replaces_waiter),
+        TEST(test_disconnected_waiter_is_removed),
+        TEST(test_new_leader_gives_waiters_grace_period),
+        TEST(test_previous_leader_grant_is_kept),
+        TEST(test_wait_outlives_its_connection_during_shutdown),
+        TEST(test_script_is_not_read_during_shutdown),
+        TEST(test_damaged_stored_reply_is_not_overrun),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
