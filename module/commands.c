@@ -23,6 +23,7 @@
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
+#include "module/server/clients.h"
 #include "module/server/script_access.h"
 #include "module/subscriber_counts.h"
 #include "module/txn/key_locks.h"
@@ -77,6 +78,14 @@ static int reserve_command(rm_context *context, rm_string **argv, int argc) {
         return rm.ReplyWithError(context, KW_BAD_NUMBER);
     kw_reservation_set(slot, since_ms, ttl_ms);
     return rm.ReplyWithSimpleString(context, "OK");
+}
+
+/* KW.PAUSE duration_ms */
+static int pause_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc != 2) return rm.WrongArity(context);
+    uint64_t ms, owner = rm.GetClientId(context);
+    if (!kw_string_to_number(argv[1], INT32_MAX, &ms)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    return rm.ReplyWithLongLong(context, ms ? kw_pause_begin(owner, (long long)ms, "WRITE") : kw_pause_end(owner));
 }
 
 /* KW.BLOCKING [command args...] */
@@ -185,6 +194,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.unleased", kw_unleased_command, "fast no-auth allow-stale allow-loading allow-busy"},
         {"kw.managed", kw_managed_command, "fast no-auth allow-stale"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
+        {"kw.pause", pause_command, "admin deny-script allow-stale allow-loading"},
         {"kw.create", create_command, "write fast"},
         {"kw.parts", kw_parts_command, "write admin no-slowlog"},
         {"kw.import", kw_import_command, "fast may-replicate"},

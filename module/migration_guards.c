@@ -146,7 +146,7 @@ static void gate_request(rm_command *command, kw_sync_message message) {
     }
 }
 
-/* Writes may have followed a barrier at which Redis did not pause. */
+/* Writes may have followed a barrier at which Redis did not pause. CLIENT PAUSE would have canceled the job. */
 static void on_prepared(const bus_message *message) {
     bool commits = state.stage == PAUSED && message->barrier == state.message.barrier && now_ms() < state.deadline_ms &&
                    !kw_fenced && rm.AvoidReplicaTraffic();

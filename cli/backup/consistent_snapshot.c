@@ -7,19 +7,26 @@
  * running ones finish.
  *
  * Pauses and reservations expire, in case this process dies. An attempt that outlasts its pause is repeated.
+ *
+ * A planned failover shares the node's pause, and would lose writes if it ended early. Only the module can rule that
+ * out, so a node without it gets a short pause, which is left to expire.
  */
 #include <signal.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "cli/backup/primaries.h"
+#include "cli/connect/link.h"
 #include "cli/lib/process.h"
+#include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
-#define PAUSE   "CLIENT PAUSE 3000 WRITE"
+#define PAUSE   "KW.PAUSE 3000"
 #define RESERVE "KW.RESERVE NODE 2 " /* the priority: after committed transactions and flushes, before all others */
 
-enum { PAUSE_MS = 3000, DRAIN_MS = 500, DRAIN_POLL_MS = 1, META_REPLY_MS = 1000 };
+enum { PAUSE_MS = 3000, SHORT_PAUSE_MS = 250, DRAIN_MS = 500, DRAIN_POLL_MS = 1, META_REPLY_MS = 1000 };
 
 bool kw_backup_node_is_idle(const char *info) {
     return kw_redis_info_number(info, "rdb_bgsave_in_progress") == 0 &&
@@ -75,27 +82,58 @@ static bool drain_transactions(struct kw_backup_shards *shards) {
     return true;
 }
 
-/* A planned failover also pauses its primary, and would lose writes if that pause ended early. */
-static bool may_unpause(struct kw_cli_meta_link *meta) {
+/* CLUSTER NODES does not show an atomic slot migration. */
+static bool have_no_new_operation(struct kw_backup_shards *shards) {
+    struct kw_cli_meta_link *meta = shards->cli->meta;
     unsigned limit_ms = meta->limit_ms;
     meta->limit_ms = META_REPLY_MS;
     const redisReply *ops = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "OPS", NULL);
     meta->limit_ms = limit_ms;
-    return ops != NULL && kw_redis_len(ops) == 0;
+    return (ops != NULL && kw_redis_len(ops) == 0) ||
+           kw_backup_postpone(shards, "a slot migration or failover may have started");
+}
+
+/* Adds the primaries' calls of CLIENT UNPAUSE to `sum`. A canceled failover sends it, and so may an operator. */
+static bool count_unpauses(struct kw_backup_shards *shards, long long *sum) {
+    if (!kw_backup_broadcast(shards, "INFO commandstats")) return false;
+    for (size_t i = 0; i < shards->count; i++) {
+        const char *stats = kw_redis_info_find(kw_redis_string(shards->at[i].reply), "cmdstat_client|unpause");
+        if (stats != NULL) *sum += strtoll(stats + strcspn(stats, "0123456789"), NULL, 10);
+    }
+    return true;
+}
+
+/* If a primary lacks the module, sets `expiry_ms` to the length of its pause, which allows for the last attempt's time.
+ */
+static bool pause_writes(struct kw_backup_shards *shards, uint64_t last_ms, unsigned *expiry_ms) {
+    char error[KW_CLI_LINK_ERROR_SIZE];
+    if (!kw_backup_ask(shards, PAUSE)) return false;
+    for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
+        if (kw_redis_int(shard->reply, 1) == 0) return kw_backup_postpone(shards, "a primary is already paused");
+        if (shard->reply->type != REDIS_REPLY_ERROR) continue;
+        *expiry_ms = (unsigned)MIN(SHORT_PAUSE_MS + 2 * last_ms, PAUSE_MS);
+        if (!kw_cli_link_succeeds(shard->node.link, error, sizeof(error), "CLIENT PAUSE %u WRITE", *expiry_ms))
+            return kw_report_error("CLIENT PAUSE failed on node %s: %s", shard->node.name, error);
+    }
+    return true;
 }
 
 static bool fork_during_pause(struct kw_backup_shards *shards, struct kw_backup_pause *pause) {
+    long long before = 0, after = 0;
+    unsigned expiry_ms = 0;
+    if (!count_unpauses(shards, &before)) return false;
     uint64_t began_ms = kw_clock_ms();
-    bool good = kw_backup_broadcast(shards, PAUSE) && are_idle(shards) && kw_backup_shards_are_unchanged(shards) &&
-                have_settled_families(shards) && (!pause->between_transactions || have_no_locks(shards)) &&
-                pause->fork(shards, pause->ctx);
-    if (good && kw_clock_ms() - began_ms >= PAUSE_MS)
-        good = kw_backup_postpone(shards, "the primaries took more than 3 seconds to fork");
-    if (may_unpause(shards->cli->meta))
-        (void)kw_backup_ask(shards, "CLIENT UNPAUSE");
-    else if (good)
-        good = kw_backup_postpone(shards, "a slot migration or failover may have started");
+    bool good = pause_writes(shards, pause->held_ms, &expiry_ms) && are_idle(shards) &&
+                kw_backup_shards_are_unchanged(shards) && have_settled_families(shards) &&
+                (!pause->between_transactions || have_no_locks(shards)) && pause->fork(shards, pause->ctx) &&
+                count_unpauses(shards, &after);
+    if (good && after != before) good = kw_backup_postpone(shards, "another client has ended the write pause");
+    if (good && kw_clock_ms() - began_ms >= (expiry_ms > 0 ? expiry_ms : PAUSE_MS))
+        good = kw_backup_postpone(shards, "the write pause expired before all primaries had forked");
+    good = good && have_no_new_operation(shards);
+    (void)kw_backup_ask(shards, "KW.PAUSE 0");
     pause->held_ms = kw_clock_ms() - began_ms;
+    if (good) pause->held_ms = MAX(pause->held_ms, expiry_ms);
     return good;
 }
 

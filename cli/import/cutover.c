@@ -16,11 +16,12 @@
 #include "cli/command/command.h"
 #include "cli/connect/link.h"
 #include "cli/import/job.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
 enum { SWITCH_MS = 3000 }; /* how long a cutover may pause clients before it gives up */
-enum { PAUSE_MS = 2 * SWITCH_MS, CONFIRM_MS = 2000, META_REPLY_MS = 1000 };
+enum { PAUSE_MS = 2 * SWITCH_MS, CONFIRM_MS = 2000 };
 
 /* READ_ONLY is added twice if 'min-replicas-max-lag' was 0, which disables that setting. */
 enum { READ_ONLY = KW_IMPORT_READ_ONLY, DEFAULT_LAG_S = 10 };
@@ -152,21 +153,27 @@ static void restore_settings(struct kw_import *import) {
 
 /* ---- The cutover */
 
+/* Returns the reply to KW.PAUSE, or -1 if the source lacks the module. */
+static long long set_own_pause(const struct kw_import *import, int ms) {
+    return import->job->owners != NULL ? kw_cli_link_number(import->source, KW_CLI_TEXT("KW.PAUSE %d", ms), -1) : -1;
+}
+
 static bool pause_writes(struct kw_import *import) {
     char error[128];
+    long long began = set_own_pause(import, PAUSE_MS);
+    if (began == 0) kw_report_progress("The cutover was postponed, because %s is already paused.", import->address);
+    if (began >= 0) return began > 0;
     return kw_cli_link_succeeds(import->source, error, sizeof(error), "CLIENT PAUSE %d WRITE", PAUSE_MS) ||
            kw_import_fail(import->job, "Cannot pause writes on %s (%s). " MANUAL_CUTOVER, import->address, error);
 }
 
 /* A planned failover also pauses its primary, and would lose the writes that run if that pause ends early. */
-static bool may_resume_writes(const struct kw_import_job *job) {
-    struct kw_cli_meta_link *meta = kw_cli.pool.meta;
-    if (job->options->target_is_proxy || meta == NULL) return true;
-    unsigned limit_ms = meta->limit_ms;
-    meta->limit_ms = META_REPLY_MS;
-    const redisReply *ops = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "OPS", NULL);
-    meta->limit_ms = limit_ms;
-    return ops != NULL && kw_redis_find_map(ops, "kind", "failover") == NULL;
+static bool resume_writes(const struct kw_import *import, bool is_read_only) {
+    long long ended = set_own_pause(import, 0);
+    if (ended >= 0) return ended > 0;
+    if (!is_read_only && !import->job->options->target_is_proxy && kw_cli.pool.meta != NULL) return false;
+    freeReplyObject(kw_cli_link_command(import->source, "CLIENT UNPAUSE"));
+    return true;
 }
 
 /* A transaction that holds locks may have written only some of its keys. */
@@ -219,13 +226,12 @@ bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_
     uint64_t begun_ms = kw_clock_ms();
     while (paused < job->count && pause_writes(&job->sources[paused])) paused++;
     bool good = paused == job->count && make_read_only(job, check, begun_ms + SWITCH_MS);
-    if (!good && paused > 0 && !may_resume_writes(job)) {
+    bool resumed = true;
+    for (unsigned i = 0; i < paused; i++) resumed &= resume_writes(&job->sources[i], good);
+    if (!resumed)
         kw_report_progress("Writes stay paused for up to %ds, because a failover may be in progress.", PAUSE_MS / 1000);
-        paused = 0;
-    }
-    while (paused > 0) freeReplyObject(kw_cli_link_command(job->sources[--paused].source, "CLIENT UNPAUSE"));
     job->paused_ms = kw_clock_ms() - begun_ms;
-    if (!good && !kw_import_failed(job)) report_postponed(job);
+    if (!good && paused == job->count && !kw_import_failed(job)) report_postponed(job);
     return good;
 }
 

@@ -109,13 +109,14 @@ static bool check_primary(struct promotion *p) {
 static bool catch_up(struct promotion *p) {
     struct kw_node_info paused;
     uint64_t since_ms = kw_clock_ms();
-    if (!kw_cli_link_succeeds(p->primary.link, p->error, ERROR_SIZE, "CLIENT PAUSE %d WRITE", KW_FAILOVER_HOLD_MS))
+    if (kw_cli_link_number(p->primary.link, KW_CLI_TEXT("KW.PAUSE %d", KW_FAILOVER_HOLD_MS), 0) == 0 &&
+        !kw_cli_link_succeeds(p->primary.link, p->error, ERROR_SIZE, "CLIENT PAUSE %d WRITE", KW_FAILOVER_HOLD_MS))
         return false;
     for (bool responds = read_info(&paused, &p->primary); responds;) {
         responds = read_info(&p->info, &p->replica) && keeps_waiting(since_ms);
         if (responds && p->info.offset >= paused.offset) return true;
     }
-    freeReplyObject(kw_cli_link_command(p->primary.link, "CLIENT UNPAUSE"));
+    freeReplyObject(kw_cli_link_command(p->primary.link, "KW.PAUSE 0")); /* keeps the pause of another failover */
     return fail(p, "it did not catch up in time. Try again when the write load is lower");
 }
 

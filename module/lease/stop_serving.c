@@ -80,9 +80,9 @@ static bool restore_slots(void) {
 
 /* ---- the fence */
 
-/* No other pause can have begun during this one, because it blocks every command. */
+/* The pause blocks every command, but another one can begin if it expires during a second stall. */
 static void resume_clients(void) {
-    if (paused) (void)kw_call_succeeded(rm.Call(kw_context, "CLIENT", "c", "UNPAUSE"), "resume the clients");
+    if (paused) (void)kw_pause_end(0);
     paused = false;
 }
 
@@ -126,9 +126,8 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
     if (has_table) guard_migrations(&table);
     if (begins) {
         /* The pause outlasts the wait, so that this module ends it. Valkey does not support one during an import. */
-        paused = after_stall && !ignores_bus && !rm.AvoidReplicaTraffic() && !kw_atomic_is_importing() &&
-                 kw_call_succeeded(rm.Call(kw_context, "CLIENT", "clc", "PAUSE", 2LL * KW_RULE_WAKE_MS, "ALL"),
-                                   "pause clients");
+        paused =
+            after_stall && !ignores_bus && !kw_atomic_is_importing() && kw_pause_begin(0, 2LL * KW_RULE_WAKE_MS, "ALL");
         drop_ms = now_ms + (paused ? KW_RULE_WAKE_MS : DROP_AFTER_MS);
     }
     if (paused && !after_stall) drop_ms = now_ms;

@@ -1,10 +1,11 @@
-/* Parses CLIENT LIST, infers whether a client has logged in, and tracks the commands that a pause has postponed. */
+/* Parses CLIENT LIST, infers whether a client has logged in, and tracks pauses and the commands they postpone. */
 #include "module/server/clients.h"
 
 #include <string.h>
 
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
+#include "module/server/info.h"
 
 /* Returns true if the rest of a client's line names this command, or none. */
 static bool may_be_in_command(const char *line, const char *command) {
@@ -70,6 +71,23 @@ bool kw_client_has_logged_in(rm_command *command, bool has_sent_multi) {
     rm_client_info client = {.version = 1};
     return !is_default ||
            (has_sent_multi && rm.GetClientInfoById(&client, id) == RM_OK && client.flags & RM_CLIENT_IN_MULTI);
+}
+
+static uint64_t pause_owner;
+static long long owned_pause; /* the result of kw_info_client_pauses() when it began */
+
+bool kw_pause_begin(uint64_t owner, long long duration_ms, const char *mode) {
+    if (rm.AvoidReplicaTraffic() ||
+        !kw_call_succeeded(rm.Call(kw_context, "CLIENT", "clc", "PAUSE", duration_ms, mode), "pause clients"))
+        return false;
+    pause_owner = owner;
+    owned_pause = kw_info_client_pauses();
+    return true;
+}
+
+bool kw_pause_end(uint64_t owner) {
+    return owner == pause_owner && owned_pause == kw_info_client_pauses() &&
+           kw_call_succeeded(rm.Call(kw_context, "CLIENT", "c", "UNPAUSE"), "resume the clients");
 }
 
 /* The server has run all postponed commands two iterations of its event loop after the pause has ended. */

@@ -16,6 +16,16 @@ bool kw_client_is_migration_peer(rm_command *command, bool is_valkey);
 bool kw_client_has_logged_in(rm_command *command, bool has_sent_multi);
 
 /*
+ * A server has one client pause, which CLIENT UNPAUSE ends for everyone. A planned failover would then lose writes.
+ * These functions give a pause an owner: a client's ID, or 0 for the fence.
+ */
+
+/* `mode` is WRITE or ALL. Returns false if that fails, or if the server is already paused. */
+bool kw_pause_begin(uint64_t owner, long long duration_ms, const char *mode);
+/* Ends the owner's pause. Returns false, and leaves it to expire, if CLIENT PAUSE has been called since it began. */
+bool kw_pause_end(uint64_t owner);
+
+/*
  * Commands that a client pause has postponed. They have passed the filter, and the server runs them later without
  * filtering them again, and without an event.
  */

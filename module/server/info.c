@@ -137,6 +137,12 @@ long long kw_info_rejected_replication(void) {
     return read_number("stats", "unexpected_error_replies");
 }
 
+long long kw_info_client_pauses(void) {
+    char stats[32] = "";
+    (void)read_string("commandstats", "cmdstat_client|pause", stats, sizeof stats);
+    return strtoll(stats + strlen("calls="), NULL, 10);
+}
+
 bool kw_info_is_valkey(void) {
     char version[32];
     return read_string("server", "valkey_version", version, sizeof version);

@@ -25,6 +25,8 @@ bool kw_info_replicas_have(long long offset, uint64_t wanted);
 /* These count the errors that the server has sent to anyone, and to its primary. CONFIG RESETSTAT resets them. */
 long long kw_info_error_replies(void);
 long long kw_info_rejected_replication(void);
+/* Counts the calls of CLIENT PAUSE, including the module's. CONFIG RESETSTAT resets it too. */
+long long kw_info_client_pauses(void);
 bool kw_info_is_valkey(void);
 /* Returns true while the server reads its configuration, and false during MODULE LOAD. */
 bool kw_info_is_starting(void);

@@ -247,14 +247,13 @@ class ExportWithLearnedFamily(Export, TransferTest):
 
 
 class FailedCutover(TransferTest):
-    def test_does_not_end_the_pause_of_a_failover(self):
+    def test_ends_its_own_pause(self):
         node = self.cluster.nodes[0]
         node("ACL", "SETUSER", "keyway", "-config|set")
         self.addCleanup(node, "ACL", "SETUSER", "keyway", "+config|set")
-        for operation in ("move copying", "failover promote"):
-            self.meta.leader().keyway("PUT", "operations", "other", operation)
-            self.assertIn("Cannot set 'min-replicas-to-write'", self.finish(self.start("export", "--switch"), 1))
-            self.assertEqual(node.calls("client|unpause"), 1, operation)
+        before = node.calls("client|unpause")
+        self.assertIn("Cannot set 'min-replicas-to-write'", self.finish(self.start("export", "--switch"), 1))
+        self.assertEqual(node.calls("client|unpause"), before + 1)
 
 
 class Import(TransferTest):
