@@ -129,7 +129,7 @@ static void check_balance(struct kw_cli_doctor *doctor, enum load load) {
  * are recognized by words in their names.
  */
 
-enum { SAMPLE_KEYS = 1000, SAMPLE_SHARE = 50, SAMPLE_MS = 3000, LARGE_BYTES = 8 * 1024 * 1024, SHOWN_BYTES = 60 };
+enum { SAMPLE_KEYS = 1000, SAMPLE_SHARE = 50, SAMPLE_MS = 3000, SHOWN_BYTES = 60 };
 enum { TYPE, TTL };
 
 static const char *const limiter_words[] = {"limiter",   "ratelimit", "ratelimiter", "throttle",
@@ -200,7 +200,7 @@ void kw_cli_doctor_check_large_keys(struct kw_cli_doctor *doctor) {
     struct kw_cli_memory memory;
     kw_cli_memory_scan(&memory, doctor->pool, doctor->unavailable_slots > 0 ? SAMPLE_MS : KW_CLI_MEMORY_LIMIT_MS);
     const struct kw_cli_memory_list *keys = &memory.lists[KW_CLI_MEMORY_KEYS];
-    for (size_t i = 0; i < keys->count && keys->rows[i].bytes >= LARGE_BYTES; i++)
+    for (size_t i = 0; i < keys->count && keys->rows[i].bytes >= KW_CLI_LARGE_KEY_BYTES; i++)
         kw_cli_doctor_add(doctor, KW_FAULT_BIG_KEY, keys->rows[i].name, KW_CLI_BYTES(keys->rows[i].bytes),
                           FIND_LARGE_KEYS);
     if (memory.is_partial)

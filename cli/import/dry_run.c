@@ -6,6 +6,7 @@
 #include "base/alloc.h"
 #include "cli/connect/key_names.h"
 #include "cli/import/job.h"
+#include "cli/inspect/memory.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/nodes/node_info.h"
@@ -62,8 +63,9 @@ static void add_key(const struct kw_import_key *key, const char *type, unsigned 
     if (!is_portable && key->source->formats_differ)
         list_add(&found.problems, "Key %s: the shards cannot read the DUMP format of its type '%s'",
                  kw_import_key_format(key, name), type);
-    bool in_parts = is_portable && (key->source->expires_at || strcmp(type, "stream") != 0);
-    if (bytes >= KW_IMPORT_LARGE_BYTES)
+    bool in_parts =
+        bytes >= KW_IMPORT_LARGE_BYTES && is_portable && (key->source->expires_at || strcmp(type, "stream") != 0);
+    if (bytes >= KW_CLI_LARGE_KEY_BYTES)
         list_add(&found.large, "%s: %s, %s%s", kw_import_key_format(key, name), type, kw_cli_amount_bytes(size, bytes),
                  in_parts ? "" : ", copied with one command that blocks both servers");
     found.slot_bytes[kw_slot_of_key(stored.len > 0 ? stored.data : "", stored.len)] += bytes;

@@ -5,7 +5,8 @@
 
 #include "cli/connect/node_pool.h"
 
-enum { KW_CLI_MEMORY_LIMIT_MS = 45000 }; /* the time limit for commands that have more to show */
+enum { KW_CLI_MEMORY_LIMIT_MS = 45000 };   /* the time limit for commands that have more to show */
+enum { KW_CLI_LARGE_KEY_BYTES = 8 << 20 }; /* reports call a key of this size large */
 
 enum kw_cli_memory_group { KW_CLI_MEMORY_KEYS, KW_CLI_MEMORY_PREFIXES, KW_CLI_MEMORY_SLOTS, KW_CLI_MEMORY_GROUPS };
 

@@ -282,6 +282,10 @@ class Live(Leaderboard, harness.ProxyTest):
         self.source("SET", "{db3q}reserved", 1)
         self.assertIn("Key reserved (database 3): Keyway reserves", self.run_cli(3, "--dry-run"))
 
+    def test_dry_run_lists_the_keys_that_doctor_calls_large(self):
+        self.source("SETRANGE", "large", 8 << 20, "x")
+        self.assertRegex(self.run_cli(0, "--dry-run"), r"Large keys:\n  large: string, .* with one command")
+
     def test_dry_run_checks_permissions(self):
         self.source("ACL", "SETUSER", "default", "-config|set")
         self.assertIn("CONFIG SET on %s, for an automatic cutover" % self.source.addr, self.run_cli(0, "--dry-run"))
