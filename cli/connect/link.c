@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/secret.h"
+#include "cli/connect/options.h"
 #include "cli/connect/tls.h"
 #include "cli/lib/process.h"
 #include "cluster/redis_reply.h"
@@ -82,11 +83,12 @@ static bool log_in(redisContext *link, const struct kw_cli_login *login, char *e
 }
 
 const char *kw_cli_login_options(const struct kw_cli_login *login) {
-    static char text[256];
-    (void)snprintf(text, sizeof(text), "%s%s%s%s", kw_tls_enabled_for(login->peer) ? " --tls" : "",
-                   login->user != NULL ? " --user " : "", login->user != NULL ? login->user : "",
-                   login->password != NULL && login->password[0] != '\0' ? " --askpass" : "");
-    return text;
+    static struct kw_str text;
+    kw_str_clear(&text);
+    kw_cli_tls_append_options(&text, login->peer, false);
+    kw_conn_append_option(&text, "", "user", login->user);
+    if (login->password != NULL && login->password[0] != '\0') kw_str_append_text(&text, " --askpass");
+    return text.len > 0 ? text.data : "";
 }
 
 redisContext *kw_cli_link_open_local(uint16_t port, const struct kw_cli_login *login, unsigned timeout_ms) {

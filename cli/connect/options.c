@@ -97,3 +97,10 @@ char *kw_conn_value(enum kw_conn_option option) {
     char *from_environment = kw_conn_getenv(kw_conn_options[option].variable);
     return kw_conn_file_wins(option, from_environment) ? kw_conn_from_file(option) : from_environment;
 }
+
+void kw_conn_append_option(struct kw_str *out, const char *prefix, const char *name, const char *value) {
+    if (value == NULL) return;
+    kw_str_printf(out, " --%s%s %s", prefix, name, value[0] == '\0' ? "''" : "");
+    for (; *value != '\0'; value++)
+        kw_str_printf(out, "%s%c", strchr(" \t!\"#$&'()*;<>?[\\]`{|}~", *value) != NULL ? "\\" : "", *value);
+}

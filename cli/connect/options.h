@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include "base/base.h"
+#include "base/str.h"
 
 #define KW_CLI_USER_FILE   "keyway/cli.conf" /* in the user's configuration directory */
 #define KW_CLI_SYSTEM_FILE "/etc/keyway/cli.conf"
@@ -59,6 +59,9 @@ extern struct kw_conn_values {
  * or -1 after reporting an error.
  */
 int kw_conn_take_options(int argc, char **argv);
+
+/* Appends " --PREFIXNAME VALUE" for a shell, unless `value` is NULL. */
+void kw_conn_append_option(struct kw_str *out, const char *prefix, const char *name, const char *value);
 
 /* Returns the value that takes precedence, or NULL. An empty value in the file or the environment counts as unset. */
 char *kw_conn_value(enum kw_conn_option option);

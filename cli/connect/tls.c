@@ -172,6 +172,20 @@ bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external) {
     return profile_load(&external_profile);
 }
 
+void kw_cli_tls_append_options(struct kw_str *out, enum kw_tls_peer peer, bool for_export) {
+    const struct profile *profile = peer == KW_TLS_EXTERNAL ? &external_profile : &cluster_profile;
+    const char *prefix = for_export ? "target-" : "";
+    if (!kw_tls_enabled_for(peer)) return;
+    kw_str_printf(out, " --%stls", prefix);
+    kw_conn_append_option(out, prefix, "cacert", profile->settings.ca_cert_file);
+    if (!for_export) kw_conn_append_option(out, prefix, "cacertdir", profile->settings.ca_cert_dir);
+    kw_conn_append_option(out, prefix, "cert", profile->settings.client.cert_file);
+    kw_conn_append_option(out, prefix, "key", profile->settings.client.key_file);
+    kw_conn_append_option(out, prefix, "sni", profile->sni);
+    if (for_export && profile->settings.verify_host) kw_str_printf(out, " --%sverify-host", prefix);
+    if (profile->insecure) kw_str_printf(out, " --%sinsecure", prefix);
+}
+
 /* ---- Connections */
 
 bool kw_cli_tls_select(enum kw_tls_peer peer, const char **name) {

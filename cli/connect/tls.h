@@ -1,6 +1,7 @@
 /* TLS for every connection, as the connection options (options.h) configure it. Main thread. */
 #pragma once
 
+#include "base/str.h"
 #include "base/tls/certificates.h"
 
 /* Loads the certificates if TLS is enabled (see kw_tls_enabled_for). Returns false after reporting an error. */
@@ -14,6 +15,9 @@ struct kw_cli_tls_external {
 
 /* Enables TLS for KW_TLS_EXTERNAL. Call it after kw_cli_tls_start. Returns false after reporting an error. */
 bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external);
+
+/* Appends the options that connect to `peer` in the same way: redis-cli's, or those for the target of an export. */
+void kw_cli_tls_append_options(struct kw_str *out, enum kw_tls_peer peer, bool for_export);
 
 /* Loads the settings for new connections to `peer`, and sets `name` if they have a server name. False after an error.
  */

@@ -3,7 +3,9 @@
  * their names, and their databases unless --into is given.
  */
 #include <stdio.h>
+#include <string.h>
 
+#include "cli/connect/options.h"
 #include "cli/connect/redis_node.h"
 #include "cli/import/job.h"
 #include "cli/lib/report.h"
@@ -77,6 +79,25 @@ static void prepare(struct kw_import_job *job) {
     kw_import_learn_queues(job);
 }
 
+/* Repeats the connection options, with the source as the target. None of them is a secret. */
+static void print_reverse_command(const struct kw_cli_context *cli, const char *introduction) {
+    struct kw_str text = {0};
+    kw_str_printf(&text, "keyway-cli export %s --proxy %s%s --reverse", cli->args[0],
+                  kw_cli_url(KW_CLI_SERVER_PROXY)->tls ? "rediss://" : "", options.target);
+    for (enum kw_conn_option option = KW_CONN_TLS; option < KW_CONN_OPTIONS; option++) {
+        const char *name = kw_conn_options[option].name, *value = kw_conn_values.given[option];
+        if (kw_conn_options[option].value != NULL)
+            kw_conn_append_option(&text, "", name, value);
+        else if (value != NULL)
+            kw_str_printf(&text, " --%s%s", name, strcmp(value, "yes") == 0 ? "" : "=no");
+    }
+    kw_conn_append_option(&text, "target-", "username", options.source_login.user);
+    kw_conn_append_option(&text, "target-", "password-file", cli->external.password_file);
+    kw_cli_tls_append_options(&text, options.source_login.peer, true);
+    kw_report_progress("%s: %s", introduction, text.data);
+    kw_str_deinit(&text);
+}
+
 /* Copying back makes the old server writable, so only the operator knows when that is safe. */
 static int offer_way_back(struct kw_cli_context *cli) {
     const char *old = cli->args[0];
@@ -84,10 +105,8 @@ static int offer_way_back(struct kw_cli_context *cli) {
     kw_report_progress("To be able to go back without losing writes, copy Keyway's data to %s. That overwrites it and "
                        "makes it writable, so move all applications first.",
                        old);
-    kw_report_progress("%s: keyway-cli export %s --proxy %s --reverse",
-                       was_prompted ? "Then type 'reverse' and press Enter, or press Ctrl-C and run this later"
-                                    : "Then run",
-                       old, options.target);
+    print_reverse_command(cli, was_prompted ? "Then type 'reverse' and press Enter, or press Ctrl-C and run this later"
+                                            : "Then run");
     if (!was_prompted || !kw_import_await_word("reverse")) return KW_EXIT_OK;
     kw_report_progress("The import is complete. Keyway is now the source, and another cutover goes back to %s.", old);
     return kw_cli_export_reverse(cli, &options.source_login, options.share);
@@ -140,7 +159,8 @@ static int run_import(struct kw_cli_context *cli) {
     options.to_target = to_target;
     options.to_source = to_source;
     options.cut_over = cut_over;
-    int code = kw_import_job_execute(&options, topology, cli->args[0], run_job);
+    int code;
+    if (!kw_import_delegate(&options, &code)) code = kw_import_job_execute(&options, topology, cli->args[0], run_job);
     kw_topology_unref(topology);
     return code == KW_EXIT_OK && (has_switched || (options.switches && !options.dry_run)) ? offer_way_back(cli) : code;
 }

@@ -366,7 +366,6 @@ int kw_import_job_execute(const struct kw_import_options *options, const struct 
                           const char *address, int (*run)(struct kw_import_job *job)) {
     struct kw_import_job job;
     int code = KW_EXIT_FAILED;
-    if (!options->dry_run && kw_import_delegate(options, &code)) return code;
     open_job(&job, options, topology, address);
     if (kw_import_failed(&job))
         kw_report_error("%s", job.error);

@@ -302,7 +302,7 @@ struct kw_import_job {
 
 /*
  * Loads the state file, connects to the primaries of `topology`, or to the standalone server at `address` if that is
- * NULL, and calls `run`. A job that is already running gets the request instead. Returns an enum kw_exit.
+ * NULL, and calls `run`. Returns an enum kw_exit.
  */
 int kw_import_job_execute(const struct kw_import_options *options, const struct kw_topology *topology,
                           const char *address, int (*run)(struct kw_import_job *job));

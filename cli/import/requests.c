@@ -123,7 +123,7 @@ bool kw_import_delegate(const struct kw_import_options *options, int *exit_code)
     bool verifies = options->inspect != NULL;
     struct kw_import_request request = {verifies ? KW_IMPORT_VERIFY : KW_IMPORT_SWITCH, kw_cli.json, kw_cli.force,
                                         options->skips_offline, options->skips_verify};
-    int fd = verifies || options->switches ? connect_to_job(options) : -1;
+    int fd = (verifies || options->switches) && !options->dry_run ? connect_to_job(options) : -1;
     if (fd < 0 || send(fd, &request, sizeof(request), MSG_NOSIGNAL) != sizeof(request)) {
         close_fd(&fd);
         return false;

@@ -1,6 +1,7 @@
 """A TLS-only deployment (nodes, metadata service and proxy) managed by keyway-cli: failover, migration and import."""
 
 import os
+import shlex
 import signal
 import ssl
 import subprocess
@@ -127,6 +128,16 @@ class TlsEverywhere(harness.ProxyTest):
             self.cli("export", target.addr, "--proxy", self.address, "--no-follow", *ADMIN.flags(), *own("target"))
             with target.client() as c:
                 self.assertEqual(c.pipeline([("SELECT", 4), ("GET", "traveler")]), [b"OK", b"1"])
+
+    def test_commands_that_a_cutover_prints(self):
+        own = [word.replace("--", "--source-", 1) if word.startswith("--") else word for word in UNTRUSTED.flags()]
+        for host, flags in ((TLS_HOST, []), (TlsOnly(OTHER.issue("old", "IP:127.0.0.1")), own)):
+            with Server(machine=host) as source:
+                output = self.cli("import", source.addr, "--proxy", self.address, "--switch", *ADMIN.flags(), *flags)
+                reverse, undo = (shlex.split(output.split(text)[1].splitlines()[0]) for text in ("Then run: keyway-cli", "To undo this, run:"))
+                self.assertIn("Would make %s writable" % source.addr, self.cli(*reverse, "--dry-run"))
+                subprocess.run(undo, check=True, timeout=30)
+                source("SET", "writable", 1)
 
     def test_proxy_logs_backend_tls_errors(self):
         node = self.cluster.nodes[0]

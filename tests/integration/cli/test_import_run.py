@@ -6,6 +6,7 @@ import random
 import signal
 import socket
 import subprocess
+from unittest import mock
 
 import pytest
 
@@ -143,6 +144,16 @@ class OneRun(ImportTest):
         os.write(keyboard, b"reverse\n")
         self.assertIn("is empty in Keyway", self.finish(run, 1, 15))
         self.assertEqual(self.source("GET", "a"), b"1")
+
+    def test_verifying_the_way_back_needs_no_other_password(self):
+        self.source = self.enterContext(harness.Server(password="old"))
+        self.enterContext(mock.patch.dict(os.environ, KEYWAY_SOURCE_PASSWORD="old"))
+        self.send("SET a 1")
+        self.run_cli(0, "--switch")
+        self.run_cli(0, "--reverse", command="export verify")
+        self.assertIn("'target-password'", self.run_cli(1, command="export verify"))  # it could be any server
+        self.follow("--reverse", command="export")
+        self.run_cli(0, command="export verify")
 
     def test_keyway_is_changed_while_the_import_waits(self):
         self.send("MSET a 1 b 2")
