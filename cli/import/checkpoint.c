@@ -34,13 +34,13 @@ enum key_kind { QUEUED, TRACKED, TRACKED_VOLATILE };
 static struct kw_import *load_source(struct kw_import_job *job, char *line) {
     char address[KW_TOPO_ADDR_SIZE];
     int len = 0;
-    struct kw_import saved, *import = job->sources;
+    struct kw_import saved;
     if (sscanf(line, "source %263s %40s %40s%n", address, saved.run_id, saved.replid, &len) != 3) return NULL;
-    while (import < job->sources + job->count && strcmp(import->address, address) != 0) import++;
+    struct kw_import *import = kw_import_find_source(job, address);
     saved.offset = strtoull(line + len, &line, 10);
     long selected = strtol(line, &line, 10);
     unsigned long phase = strtoul(line, &line, 10), scanned = strtoul(line, &line, 10);
-    if (import == job->sources + job->count || phase > KW_IMPORT_FOLLOW || scanned > KW_DATABASES_MAX ||
+    if (import == NULL || phase > KW_IMPORT_FOLLOW || scanned > KW_DATABASES_MAX ||
         sscanf(line, "%23s", import->cursor) != 1)
         return NULL;
     (void)snprintf(import->run_id, sizeof(import->run_id), "%s", saved.run_id);

@@ -1,6 +1,6 @@
 /*
  * The connections of a job to its sources and its target. Every database has its own connection, so a pipeline can mix
- * databases without SELECT. A lost connection fails the job and is not reopened.
+ * databases without SELECT. A lost connection fails the job. Only failover.c reopens one.
  */
 #include <poll.h>
 #include <stdio.h>
@@ -121,7 +121,7 @@ bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *a
         unsigned long long waited_ms = kw_clock_ms() - begun_ms;
         if (waited_ms < STALL_MS) continue;
         kw_import_show_status(job, "Waiting for %s, which has not responded for %llus.", address, waited_ms / 1000);
-        if (waited_ms < TIMEOUT_MS && !kw_cli_screen_interrupted()) continue;
+        if (waited_ms < TIMEOUT_MS && !kw_cli_screen_interrupted() && !kw_import_is_replaced(job, address)) continue;
         link->err = REDIS_ERR_OTHER; /* a late reply must not be taken for that of another command */
         return kw_import_fail(job, "%s has not responded for %llus. " KW_IMPORT_RERUN, address, waited_ms / 1000);
     }

@@ -36,22 +36,24 @@ static bool has_code(const char *error, const char *code) {
  */
 static void follow_redirect(const struct kw_import_key *key, const char *redirect) {
     struct kw_import_job *job = key->source->job;
-    const char *address = strrchr(redirect, ' ') + 1;
-    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        if (strcmp(import->address, address) != 0) continue;
-        struct kw_import_key *moved = kw_import_key_new(import, key->database, (struct kw_arg){key->name, key->len});
-        if (moved != NULL) kw_import_invalidate(moved, key->is_late);
-        kw_import_key_free(moved);
-        return;
-    }
-    kw_import_fail(job,
-                   "The %s stopped because the cluster has failed over or is migrating slots (%s). " KW_IMPORT_RERUN,
-                   job->options->noun, redirect);
+    struct kw_import *import = kw_import_find_source(job, strrchr(redirect, ' ') + 1);
+    struct kw_import_key *moved =
+        import != NULL ? kw_import_key_new(import, key->database, (struct kw_arg){key->name, key->len}) : NULL;
+    if (moved != NULL) kw_import_invalidate(moved, key->is_late);
+    kw_import_key_free(moved);
+    if (import == NULL)
+        kw_import_fail(job, "The %s stopped because slots have moved to another primary (%s). " KW_IMPORT_RERUN,
+                       job->options->noun, redirect);
 }
 
 static void on_read_error(struct kw_rebuild *job, const char *error) {
     const struct kw_import_key *key = job->key;
-    bool is_locked = kw_module_is_rejection(error); /* or fenced; usually for a moment */
+    bool is_down = has_code(error, "CLUSTERDOWN");
+    bool is_locked = is_down || kw_module_is_rejection(error); /* or fenced; usually for a moment */
+    if (is_down) {
+        kw_import_show_status(key->source->job, "Waiting for %s: %s", key->source->address, error);
+        key->source->resume_us = kw_clock_us() + THROTTLE_MAX_US;
+    }
     /* Read again instead of losing the parts, unless the key has changed or moved. */
     if (is_locked && job->has_written && kw_import_tracked(key) != NULL) return;
     job->done = true;
@@ -282,7 +284,7 @@ static bool copy_batch(struct kw_import *import, struct kw_import_key *const *ke
     while (kw_import_may_continue(import->job) && run_round(import, jobs, count)) show_parts(&jobs[0]);
     for (struct kw_rebuild *job = jobs; job < jobs + count; job++) {
         if (!job->done && job->only_groups) kw_import_queue(job->key, job->key->is_late);
-        if (!job->done && !job->only_groups) requeue(job->key);
+        if ((!job->done && !job->only_groups) || kw_import_failed(import->job)) requeue(job->key);
         kw_str_deinit(&job->read);
         freeReplyObject(job->saved);
         kw_free(job->stream);

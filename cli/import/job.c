@@ -3,6 +3,7 @@
  * until the copy is verified and the operator asks for the cutover. A job that stops earlier can be resumed
  * (checkpoint.c).
  */
+#include <signal.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -258,13 +259,14 @@ void kw_import_job_run(struct kw_import_job *job) {
     const struct kw_import_options *options = job->options;
     uint64_t tick_ms = 0, retry_at_ms = 0;
     kw_cli_screen_catch_signals();
+    (void)signal(SIGPIPE, SIG_IGN);
     job->protects_target = job->resumed && !options->may_recopy && !options->overwrites;
     if (options->switches)
         job->request = (struct kw_import_request){.action = KW_IMPORT_SWITCH, .skips_verify = options->skips_verify};
     else if (!options->no_follow)
         kw_import_requests_open(job);
     begin(job);
-    while (is_running(job) && !job->complete) {
+    for (; is_running(job) && !job->complete; kw_import_follow_failover(job)) {
         run_round(job);
         if (kw_clock_ms() - tick_ms >= TICK_MS && is_running(job)) {
             tick(job);
@@ -316,7 +318,8 @@ static void add_source(struct kw_import_job *job, const char *address) {
     (void)snprintf(import->address, sizeof(import->address), "%s", address);
 }
 
-static void add_primaries(struct kw_import_job *job, const struct kw_topology *topology) {
+static void add_primaries(struct kw_import_job *job, struct kw_topology *topology) {
+    job->topology = kw_topology_ref(topology);
     job->owners = kw_calloc(KW_SLOT_COUNT, sizeof(*job->owners));
     for (unsigned node = 0; node < topology->node_count; node++) {
         if (topology->nodes[node].slot_count == 0) continue;
@@ -331,8 +334,8 @@ static void add_primaries(struct kw_import_job *job, const struct kw_topology *t
                        job->options->noun, topology->owned_slots);
 }
 
-static void open_job(struct kw_import_job *job, const struct kw_import_options *options,
-                     const struct kw_topology *topology, const char *address) {
+static void open_job(struct kw_import_job *job, const struct kw_import_options *options, struct kw_topology *topology,
+                     const char *address) {
     KW_ASSERT(options->to_target != NULL && options->to_source != NULL);
     KW_ASSERT(options->share >= 1 && options->share <= 100);
     *job = (struct kw_import_job){.options = options, .needs_mapping = options->reload_mapping != NULL};
@@ -354,6 +357,7 @@ static void close_job(struct kw_import_job *job) {
     kw_import_set_clear(&job->tracked);
     kw_free(job->sources);
     kw_free(job->owners);
+    kw_topology_unref(job->topology);
     freeReplyObject(job->reply);
     kw_import_requests_close();
     kw_str_deinit(&job->verification.findings);
@@ -362,8 +366,8 @@ static void close_job(struct kw_import_job *job) {
     kw_str_deinit(&job->current_name);
 }
 
-int kw_import_job_execute(const struct kw_import_options *options, const struct kw_topology *topology,
-                          const char *address, int (*run)(struct kw_import_job *job)) {
+int kw_import_job_execute(const struct kw_import_options *options, struct kw_topology *topology, const char *address,
+                          int (*run)(struct kw_import_job *job)) {
     struct kw_import_job job;
     int code = KW_EXIT_FAILED;
     open_job(&job, options, topology, address);

@@ -164,6 +164,7 @@ struct kw_import {
     bool formats_differ;                   /* the target has rejected the source's DUMP format */
 
     bool is_primary;
+    unsigned reconnects; /* to the same process */
 
     char run_id[KW_IMPORT_REPLID + 1]; /* of the source; a restart invalidates the SCAN cursor */
     char replid[KW_IMPORT_REPLID + 1]; /* replication ID that the offsets refer to, or "" */
@@ -259,6 +260,8 @@ struct kw_import_job {
     struct kw_import *sources;               /* owned */
     unsigned count;
     uint16_t *owners; /* owned; by slot, the index of its source when the job began. NULL for a standalone server. */
+    struct kw_topology *topology;            /* a reference to the latest one; likewise */
+    unsigned queries;                        /* for it */
     redisContext *targets[KW_DATABASES_MAX]; /* owned; by database, opened on first use */
     redisContext *control;                   /* owned; likewise, for commands on the entire target */
     unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
@@ -304,8 +307,8 @@ struct kw_import_job {
  * Loads the state file, connects to the primaries of `topology`, or to the standalone server at `address` if that is
  * NULL, and calls `run`. Returns an enum kw_exit.
  */
-int kw_import_job_execute(const struct kw_import_options *options, const struct kw_topology *topology,
-                          const char *address, int (*run)(struct kw_import_job *job));
+int kw_import_job_execute(const struct kw_import_options *options, struct kw_topology *topology, const char *address,
+                          int (*run)(struct kw_import_job *job));
 /* Validates the command line, and completes the `login` for the server outside the cluster. False after an error. */
 bool kw_import_check_options(const struct kw_import_options *options, struct kw_cli_login *login);
 
@@ -494,6 +497,7 @@ void kw_import_remap(struct kw_import_job *job, unsigned long long mapping);
 
 /* Connects to the source. Returns false after reporting an error, or failing the job. */
 bool kw_import_open(struct kw_import *import);
+void kw_import_disconnect(struct kw_import *import); /* the `from` of its keys becomes invalid */
 void kw_import_close(struct kw_import *import);
 void kw_import_phase_begin(struct kw_import *import, enum kw_import_phase phase);
 /* Starts all phases again. */
@@ -504,6 +508,14 @@ void kw_import_scan(struct kw_import *import);
 void kw_import_copy_changes(struct kw_import *import);
 /* Returns true if every write that was made before the last phase finished has been sent to the target. */
 bool kw_import_is_in_sync(struct kw_import *import);
+
+/* ---- Failovers of a source cluster (failover.c) */
+
+struct kw_import *kw_import_find_source(struct kw_import_job *job, const char *address); /* or NULL */
+/* Returns true if `address` is a source, and one node reports that its shard has another primary. */
+bool kw_import_is_replaced(struct kw_import_job *job, const char *address);
+/* If the job has failed and lost a source, waits for that shard's primary and clears the error. */
+void kw_import_follow_failover(struct kw_import_job *job);
 
 /* ---- Replication stream (psync_stream.c). No connection to a source may have replies pending. */
 

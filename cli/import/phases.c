@@ -50,9 +50,15 @@ static void clear_keys(struct kw_import *import) {
     kw_import_set_clear(&import->unreplicated);
 }
 
-void kw_import_close(struct kw_import *import) {
+void kw_import_disconnect(struct kw_import *import) {
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++) redisFree(import->links[i]);
     redisFree(import->feed);
+    memset((void *)import->links, 0, sizeof(import->links));
+    import->source = import->feed = NULL;
+}
+
+void kw_import_close(struct kw_import *import) {
+    kw_import_disconnect(import);
     clear_keys(import);
 }
 

@@ -38,6 +38,9 @@ static bool parse_offset(struct kw_import *import, const redisReply *info) {
     import->is_primary = kw_redis_info_is(text, "role", "master");
     /* The offset belongs to another history. PSYNC finds out whether that continues the stream. */
     if (!kw_redis_info_is(text, "master_replid", import->replid)) feed_close(import);
+    if (text[0] != '\0' && !import->is_primary && import->job->topology != NULL)
+        return kw_import_fail(import->job, "The %s stopped because %s is no longer a primary. " KW_IMPORT_RERUN,
+                              import->job->options->noun, import->address);
     if (text[0] != '\0') return true;
     return kw_import_fail(import->job,
                           "Cannot read the replication offset of %s (%s). Run the same command again to resume.",
@@ -156,7 +159,8 @@ static bool backlog_has_offset(struct kw_import *import) {
     else if (!kw_redis_info_is(info, "master_replid", import->replid) &&
              !(kw_redis_info_is(info, "master_replid2", import->replid) &&
                next <= kw_redis_info_number(info, "second_repl_offset")))
-        kw_import_start_again(import->job, "%s has a new replication history, for example after a failover",
+        kw_import_start_again(import->job,
+                              "%s has a new replication history, and may lack writes that were already copied",
                               import->address);
     else if (next < kw_redis_info_number(info, "repl_backlog_first_byte_offset"))
         report_overflow(import, info);
@@ -167,7 +171,7 @@ static bool backlog_has_offset(struct kw_import *import) {
 
 bool kw_import_feed_open(struct kw_import *import) {
     KW_ASSERT(import->feed == NULL);
-    redisContext *link = link_open(import);
+    redisContext *link = kw_import_read_offset(import) ? link_open(import) : NULL;
     if (link == NULL) return false;
     if (import->replid[0] != '\0' && backlog_has_offset(import)) {
         if (start_psync(import, link)) return true;
@@ -242,6 +246,8 @@ static void consume_command(struct kw_import *import, const redisReply *command)
         import->offset += 5 + digits(argv[i].len) + argv[i].len;
     }
     if (argc > 0) kw_import_apply(import, argv, argc);
+    if (kw_import_failed(import->job))
+        kw_import_start_again(import->job, "a change on %s could not be applied", import->address);
     if (argv != inline_argv) kw_free(argv);
 }
 
@@ -261,7 +267,8 @@ static void drain(struct kw_import *import, unsigned long long limit) {
     void *reply = NULL;
     bool refresh = import->job->options->all_databases && import->selected == KW_IMPORT_UNKNOWN;
     import->is_behind = kw_clock_ms() - import->caught_up_ms > BEHIND_MS;
-    while (import->offset < limit && redisGetReplyFromReader(import->feed, &reply) == REDIS_OK && reply != NULL) {
+    while (import->offset < limit && !kw_import_failed(import->job) &&
+           redisGetReplyFromReader(import->feed, &reply) == REDIS_OK && reply != NULL) {
         if (refresh) kw_import_refresh_databases(import);
         refresh = false;
         consume_command(import, reply);

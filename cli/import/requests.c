@@ -9,7 +9,6 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
-#include <signal.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/un.h>
@@ -146,7 +145,6 @@ bool kw_import_delegate(const struct kw_import_options *options, int *exit_code)
 
 void kw_import_requests_open(const struct kw_import_job *job) {
     KW_ASSERT(listener < 0);
-    (void)signal(SIGPIPE, SIG_IGN);
     char name[NAME_LEN + 1];
     format_name(job->options, name);
     kw_random_hex(name + KW_SHA1_HEX, sizeof(name) - KW_SHA1_HEX);

@@ -167,7 +167,7 @@ static void set_verdict(struct kw_import_job *job) {
     }
     kw_str_deinit(&library);
     all->took_ms = kw_clock_ms() - all->begun_ms;
-    all->verdict = all->findings.len > 0 ? KW_IMPORT_DIFFERENT : KW_IMPORT_EQUAL;
+    if (!kw_import_failed(job)) all->verdict = all->findings.len > 0 ? KW_IMPORT_DIFFERENT : KW_IMPORT_EQUAL;
 }
 
 bool kw_import_verify_step(struct kw_import_job *job) {

@@ -379,7 +379,7 @@ void kw_import_copy_functions(struct kw_import_job *job) {
         }
         for (size_t i = 0; hash != import->functions && i < kw_redis_len(libraries); i++)
             load_library(job, libraries->element[i]);
-        import->functions = hash;
+        import->functions = kw_import_failed(job) ? 0 : hash;
         freeReplyObject(libraries);
     }
 }

@@ -389,18 +389,6 @@ class Faults(Transfer, unittest.TestCase):
         self.wait_copied("first")
         return follower
 
-    def test_failover_during_a_reverse_export(self):
-        self.source("SET", "counter", 1)
-        self.run_cli(0, "--switch")
-        follower = self.start("--reverse", command="export")
-        self.wait_output(follower, "To make Keyway read-only")
-        self.fail_over()
-        self.primary("INCR", "counter")
-        self.assertIn("may ask for --overwrite", self.finish(follower, 1))
-        self.assertIn("Keyway still has all its data", self.run_cli(1, "--reverse", command="export"))
-        self.run_cli(0, "--reverse", "--overwrite", "--no-follow", command="export")
-        self.assert_equal()
-
     def test_failover_between_two_runs(self):
         self.source("SET", "counter", 1)
         self.run_cli(0, "--no-follow")

@@ -1,0 +1,128 @@
+"""keyway-cli export while Keyway's primaries fail over or restart."""
+
+import random
+import signal
+import unittest
+
+import pytest
+
+import harness
+import meta_harness
+from cli_harness import AttachedTest
+from harness import Cluster, Proxy, wait_until
+from import_harness import Transfer
+
+AGAIN, FOLLOWED = "Copying all keys again", "Its primary is now "
+
+
+class WayBack(Transfer):
+    def follow(self):
+        self.source("SET", "counter", 1)
+        self.run_cli(0, "--switch")
+        export = self.start("--reverse", command="export")
+        self.wait_output(export, "Ready to cut over")
+        return export
+
+    def go_back(self, export):
+        """Skips the verification, whose repairs would hide a wrong copy."""
+        self.run_cli(0, "--reverse", "--switch", "--skip-verify", command="export")
+        self.assertNotIn("Copying key", self.finish(export, 0))
+        self.assert_equal()
+        return export.output()
+
+
+class Crashes(WayBack, unittest.TestCase):
+    def deploy(self, replicas=1):
+        self.cluster = Cluster(1, replicas, node_timeout=60000)
+        self.addCleanup(self.cluster.stop)
+        self.primary, self.replica = self.cluster.nodes[0], self.cluster.nodes[-1]
+        self.primary("CONFIG", "SET", "repl-ping-replica-period", 3600)  # a PING could reach only the export
+        self.proxy = Proxy(self.cluster)
+        self.addCleanup(self.proxy.stop)
+        self.prepare()
+
+    def promote(self):
+        self.replica("CLUSTER", "FAILOVER", "TAKEOVER")
+        with self.proxy.client() as c:
+            wait_until(lambda: "primary=%s," % self.replica.addr in c.ok("INFO", "keyway").decode(), 60, "the proxy to notice")
+            c.ok("INCR", "counter")
+
+    @pytest.mark.core
+    def test_stream_continues_on_the_new_primary(self):
+        self.deploy()
+        export = self.follow()
+        self.primary.kill()
+        self.promote()
+        self.wait_output(export, FOLLOWED + self.replica.addr)
+        self.assertNotIn(AGAIN, self.go_back(export))
+        self.assertEqual(self.source.calls("incr"), 1, "the change was not replayed")
+
+    def test_unresponsive_primary(self):
+        self.deploy()
+        export = self.follow()
+        self.primary.freeze()
+        self.replica("CLUSTER", "FAILOVER", "TAKEOVER")
+        self.replica("INCR", "counter")
+        wait_until(lambda: self.source("GET", "counter") == b"2", 20, "the export to follow before its timeout")
+        self.assertNotIn(AGAIN, export.output())
+
+    def test_lost_writes_are_removed_from_the_copy(self):
+        self.deploy()
+        export = self.follow()
+        self.replica.freeze()
+        self.primary("CLIENT", "KILL", "TYPE", "replica")
+        self.primary("MSET", "counter", 10, "{counter}lost", 1)
+        wait_until(lambda: self.source("GET", "{counter}lost"), 30, "the copy")
+        self.primary.kill()
+        self.replica.thaw()
+        self.promote()
+        self.wait_output(export, "may lack writes that were already copied")
+        self.go_back(export)
+
+    def test_failover_during_the_first_copy(self):
+        self.deploy()
+        with self.primary.client() as c:
+            self.assertEqual(c.pipeline([*(("SET", n, n) for n in range(4000)), ("WAIT", 1, 30000)])[-1], 1)
+        export = self.start("--no-follow", "--share", "2", command="export")
+        wait_until(lambda: self.source("DBSIZE") > 600, 30, "the first pages")
+        export.send_signal(signal.SIGSTOP)
+        self.primary.kill()
+        self.promote()
+        export.send_signal(signal.SIGCONT)
+        self.assertIn(FOLLOWED, self.finish(export, 0))
+        self.assert_equal()
+
+    def test_copy_is_kept_if_a_primary_restarts_empty(self):
+        self.deploy(replicas=0)
+        export = self.follow()
+        self.primary.restart()
+        self.assertIn("may have lost its data", self.finish(export, 1))
+        self.assertIn("Keyway still has all its data", self.run_cli(1, "--reverse", command="export"))
+        self.assertEqual(self.source("GET", "counter"), b"1")
+        self.run_cli(0, "--reverse", "--overwrite", "--no-follow", command="export")
+        self.assertEqual(self.source("DBSIZE"), 0)
+
+
+class RollingUpgrade(WayBack, AttachedTest):
+    shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
+    meta_directives = meta_harness.LONG_TIMEOUTS
+
+    def test_planned_failovers_while_clients_write(self):
+        self.proxy = Proxy(self.cluster, {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET})
+        self.addCleanup(self.proxy.stop)
+        self.prepare()
+        export, r = self.follow(), random.Random(harness.SEED)
+
+        def batch():
+            return [("INCR", r.randrange(50)), ("DEL", r.randrange(25)), ("RPUSH", "list%d" % r.randrange(9), r.random()), ("SET", r.random(), 1)]
+
+        with self.writing(self.proxy, batch, 0.02):
+            for shard in (0, 1, 0):
+                self.healthy()
+                old = self.cluster.primary_of(shard)
+                (new,) = self.cluster.replicas_of(old)
+                self.assertSuccess(self.cli("failover", shard + 1))
+                self.wait_output(export, FOLLOWED + new.addr)
+                old.restart()
+                wait_until(lambda old=old: old.info("replication").get("master_link_status") == "up", 60, "the replica")
+        self.assertNotIn(AGAIN, self.go_back(export))
