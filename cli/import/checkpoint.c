@@ -5,6 +5,7 @@
  *   scope WORD
  *   databases MASK
  *   writers PROXY CLIENT-ID...                                   (unless every write of the run has finished)
+ *   writes COUNT                                                 (on the target when a run last ended, or -1)
  *   target HISTORY EVICTIONS MAPPING FILLED-DATABASES
  *   source ADDRESS RUN-ID REPLICATION-ID OFFSET SELECTED PHASE DATABASE CURSOR      (one for each source)
  *   key KIND DATABASE SIZE HEXADECIMAL-NAME                                         (for the preceding source)
@@ -87,6 +88,8 @@ static void load_checkpoint(struct kw_import_job *job, FILE *file) {
             if (sscanf(line, "target %llu %llu %llu %u", &job->history, &job->evicted, &job->mapping, &job->filled) !=
                 4)
                 break;
+        } else if (kw_starts_with(line, (size_t)len, "writes ")) {
+            job->final_writes = strtoll(line + strlen("writes "), NULL, 10);
         } else if (kw_starts_with(line, (size_t)len, "writers ")) {
             load_writers(&job->old_writers, line);
         } else if (kw_starts_with(line, (size_t)len, "source ")) {
@@ -155,6 +158,7 @@ static void save(struct kw_import_job *job, enum kw_file_sync sync) {
         for (unsigned i = 0; i < KW_DATABASES_MAX; i++) kw_str_printf(&text, " %lld", job->writers.ids[i]);
         kw_str_append_text(&text, "\n");
     }
+    kw_str_printf(&text, "writes %lld\n", job->final_writes);
     kw_str_append(&text, job->checkpoint.data, job->checkpoint.len);
     if (kw_file_replace(AT_FDCWD, path, text.data, text.len, &options) != 0)
         kw_import_fail(job, "Cannot save progress to %s: %s. Pass --state with a writable path.", path,

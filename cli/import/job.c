@@ -52,13 +52,29 @@ static unsigned find_empty(struct kw_import_job *job, unsigned databases) {
     return empty;
 }
 
+/* With --switch, the operator states that the applications still use the source. */
+static bool is_target_protected(const struct kw_import_job *job) {
+    bool trusts_source = job->options->may_recopy || job->options->overwrites ||
+                         (job->request.action == KW_IMPORT_SWITCH && !job->source_restarted);
+    return job->protects_target && !trusts_source;
+}
+
+bool kw_import_may_write(struct kw_import_job *job) {
+    job->shares_target = job->shares_target && is_target_protected(job);
+    if (!job->shares_target) return true;
+    kw_import_start_again(job, "a write was skipped"); /* in case a failover clears the error */
+    return kw_import_fail(
+        job,
+        "Cannot resume the %s: the previous run ended abruptly, or %s has received other writes since. "
+        "Nothing was copied, because that could replace newer data. If no application has written to "
+        "the copy, add --overwrite to continue.",
+        job->options->noun, job->options->target);
+}
+
 /* A key can move between sources while changes are being missed, so all of them start again. */
 static void restart_if_needed(struct kw_import_job *job) {
     if (!job->needs_rescan || kw_import_failed(job)) return;
-    /* With --switch, the operator states that the applications still use the source. */
-    bool trusts_source = job->options->may_recopy || job->options->overwrites ||
-                         (job->request.action == KW_IMPORT_SWITCH && !job->source_restarted);
-    if (job->protects_target && !trusts_source && find_empty(job, job->claimed) != job->claimed) {
+    if (is_target_protected(job) && find_empty(job, job->claimed) != job->claimed) {
         kw_import_fail(
             job,
             "The %s must copy all keys again, because %s. It stopped instead, because a new copy would replace all "
@@ -155,12 +171,14 @@ static void await_old_writers(struct kw_import_job *job) {
 static void check_target(struct kw_import_job *job) {
     if (!kw_import_job_await_target(job) || job->needs_rescan) return;
     kw_import_update_filled(job);
-    unsigned empty = find_empty(job, job->filled);
+    unsigned empty = find_empty(job, job->claimed);
+    job->shares_target = job->writes != job->final_writes && empty != job->claimed;
+    empty &= job->filled;
     if (empty != 0)
         kw_import_start_again(job, "database %d on %s is empty", __builtin_ctz(empty), job->options->target);
 }
 
-/* A new job must not replace the library of another application. */
+/* A new job must not replace the library of another application, or a resumed one its newer version. */
 static void check_functions(struct kw_import_job *job) {
     struct kw_str name = {0};
     if (!job->resumed && !job->options->overwrites && kw_import_find_different_library(job, false, &name))
@@ -168,6 +186,7 @@ static void check_functions(struct kw_import_job *job) {
                        "Cannot copy the function library '%s', because %s has one with that name and other code. Load "
                        "the same code on both, or rename one.",
                        name.data, job->options->target);
+    if (job->shares_target && kw_import_find_different_library(job, true, &name)) (void)kw_import_may_write(job);
     kw_str_deinit(&name);
 }
 
@@ -254,6 +273,12 @@ static unsigned advance(struct kw_import_job *job) {
     return job->needs_mapping ? POLL_MS : CUTOVER_RETRY_MS;
 }
 
+/* Lets the next run notice the writes of other clients. A complete job has just counted all writes. */
+static void record_last_write(struct kw_import_job *job) {
+    if (job->has_differed || (job->shares_target && job->protects_target)) return;
+    if (job->complete || kw_import_check_history(job)) job->final_writes = job->writes;
+}
+
 void kw_import_job_run(struct kw_import_job *job) {
     KW_ASSERT(job->options->inspect == NULL && !job->started);
     const struct kw_import_options *options = job->options;
@@ -283,6 +308,7 @@ void kw_import_job_run(struct kw_import_job *job) {
     bool was_following = job->request.action != KW_IMPORT_SWITCH && !options->no_follow && !kw_import_failed(job);
     if (was_following && job->verification.verdict != KW_IMPORT_DIFFERENT)
         job->complete = update_mapping(job) && finish(job);
+    if (job->started && !job->in_doubt) record_last_write(job);
     kw_import_clear_progress();
     restart_if_needed(job);
     if (!job->in_doubt && job->pipeline.count == 0) job->writers.proxy[0] = '\0';
@@ -338,7 +364,8 @@ static void open_job(struct kw_import_job *job, const struct kw_import_options *
                      const char *address) {
     KW_ASSERT(options->to_target != NULL && options->to_source != NULL);
     KW_ASSERT(options->share >= 1 && options->share <= 100);
-    *job = (struct kw_import_job){.options = options, .needs_mapping = options->reload_mapping != NULL};
+    *job = (struct kw_import_job){
+        .options = options, .final_writes = KW_IMPORT_UNKNOWN, .needs_mapping = options->reload_mapping != NULL};
     job->sources = kw_calloc(topology != NULL ? topology->node_count + 1 : 1, sizeof(*job->sources));
     if (topology == NULL)
         add_source(job, address);

@@ -123,7 +123,7 @@ struct kw_import_options {
     const char *not_empty_hint; /* how to proceed if a database of the target has keys; must not destroy them */
     bool skips_offline;         /* do not wait for an offline replica, or for the proxy of the previous run */
     bool overwrites;            /* the target may have keys and functions, which are replaced */
-    bool may_recopy;            /* --overwrite: a resumed job may copy all keys again */
+    bool may_recopy;            /* --overwrite: a resumed job may replace any key */
 
     /* With `all_databases`, the mapping must keep the database. Otherwise, only `database` of the source is read. */
     bool all_databases;
@@ -267,6 +267,8 @@ struct kw_import_job {
     unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
     unsigned filled;                         /* those of them that should have keys by now */
     unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
+    long long writes;                        /* how many write commands those primaries have run */
+    long long final_writes;                  /* `writes` when a run last ended, or KW_IMPORT_UNKNOWN */
     unsigned long long mapping;              /* see kw_import_remap() */
     struct kw_import_writers writers;        /* this run's */
     struct kw_import_writers old_writers;    /* the previous run's, while their writes may still run */
@@ -288,6 +290,7 @@ struct kw_import_job {
     bool started;         /* copying has begun, so a state file is needed */
     bool needs_rescan;    /* changes were missed or writes may be lost, so all phases must run again */
     bool protects_target; /* applications may have moved to the target, so a rescan or repair could undo their writes */
+    bool shares_target;   /* they may have written there since the previous run, so any write could */
     bool complete;        /* the target and its replicas have every write that preceded the end of the last phase */
     bool in_doubt;        /* a write that got no reply from its node may still run, so no key may be copied */
     bool switched;
@@ -314,6 +317,8 @@ bool kw_import_check_options(const struct kw_import_options *options, struct kw_
 
 /* Copies and shows progress until the job cuts over, fails, is interrupted, or is complete with `no_follow`. */
 void kw_import_job_run(struct kw_import_job *job);
+/* Call it before each write to the target. Returns false after failing the job if that could replace newer data. */
+bool kw_import_may_write(struct kw_import_job *job);
 /* Waits until every primary of the target responds. Returns false after failing the job. */
 bool kw_import_job_await_target(struct kw_import_job *job);
 /* Instead of running the job, passes the keys of each phase up to `last` to `inspect`. False after failing it. */

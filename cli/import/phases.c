@@ -112,7 +112,7 @@ static struct kw_import_key *find_original(struct kw_import *import, unsigned da
     struct kw_import_job *job = import->job;
     struct kw_import_key *key = kw_import_key_of_copy(job, database, copy);
     if (key == NULL && import->phase == KW_IMPORT_SWEEP &&
-        !job->options->to_source(&(unsigned){database}, copy, &job->scratch)) {
+        !job->options->to_source(&(unsigned){database}, copy, &job->scratch) && kw_import_may_write(job)) {
         const redisReply *reply = kw_import_ask_target(job, job->targets[database], "UNLINK %b", copy.data, copy.len);
         if (kw_redis_is(reply, REDIS_REPLY_ERROR))
             kw_import_fail(job, "Cannot delete a key on %s: %s", job->options->target, reply->str);

@@ -322,7 +322,7 @@ static void apply_to_keys(struct kw_import *import, int database, const struct k
 
 /* Libraries that the sources still have are loaded again before the job finishes. `name` ends with a NUL. */
 static void delete_library(struct kw_import_job *job, const char *name) {
-    if (kw_library_is_internal(name)) return;
+    if (kw_library_is_internal(name) || !kw_import_may_write(job)) return;
     const redisReply *reply = kw_import_ask_control(job, "FUNCTION DELETE %s", name);
     const char *error = kw_redis_error(reply, NULL);
     if (error != NULL && strstr(error, "not found") == NULL)

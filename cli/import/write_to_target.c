@@ -22,6 +22,7 @@
 #include "cli/import/job.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
+#include "cluster/catalog/command.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
 #include "lua/library/library.h"
@@ -39,6 +40,7 @@ static bool skips_offline(const struct kw_import_job *job) {
 void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len) {
     struct kw_import_pipeline *pipeline = &key->source->job->pipeline;
     KW_ASSERT(pipeline->count < KW_IMPORT_PIPELINE && len > 0);
+    if (!kw_import_may_write(key->source->job)) return;
     if (pipeline->count == 0) pipeline->begun_ms = kw_clock_ms();
     struct kw_import_write *write = &pipeline->writes[pipeline->count++];
     *write = (struct kw_import_write){.key = key,
@@ -248,10 +250,26 @@ static void start_again(struct kw_import_job *job) {
     kw_import_start_again(job, "%s may have lost writes in a failover, restart or eviction", job->options->target);
 }
 
+/* Sums lines such as "cmdstat_xgroup|create:calls=3". Keyway's probes use SETRANGE and the commands of its module. */
+static long long count_writes(const char *info) {
+    long long count = 0;
+    for (struct kw_arg rest = kw_arg_of(info); rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (!kw_arg_equals(kw_arg_cut(&line, '_'), "cmdstat")) continue;
+        struct kw_arg sub = kw_arg_cut(&line, ':'), name = kw_arg_cut(&sub, '|');
+        const struct kw_command *command = kw_command_resolve((struct kw_arg[]){name, sub}, sub.len > 0 ? 2 : 1);
+        if (command != NULL && command->flags & KW_CMD_WRITE && kw_command_has_keys(command) &&
+            !kw_arg_equals(name, "setrange") && !(name.len > 3 && strncasecmp(name.data, "kw.", 3) == 0) &&
+            kw_arg_equals(kw_arg_cut(&line, '='), "calls"))
+            count += strtoll(line.data, NULL, 10);
+    }
+    return count;
+}
+
 /* Returns false if a primary does not respond. */
 static bool survey_target(struct kw_import_job *job, struct survey *survey) {
     const struct kw_import_options *options = job->options;
-    const redisReply *reply = kw_import_ask_control(job, options->target_is_proxy ? "INFO shards" : "INFO");
+    const redisReply *reply = kw_import_ask_control(job, options->target_is_proxy ? "INFO shards" : "INFO all");
     bool known = true;
     *survey = (struct survey){.first = survey->first, .count = survey->count, .fewest = UINT_MAX};
     for (const char *at = kw_redis_string(reply), *next; at != NULL && known; at = next != NULL ? next + 1 : NULL) {
@@ -272,6 +290,7 @@ static bool survey_target(struct kw_import_job *job, struct survey *survey) {
     if (survey->history != job->history || survey->evicted != job->evicted) start_again(job);
     job->history = survey->history;
     job->evicted = survey->evicted;
+    job->writes = count_writes(reply->str);
     return true;
 }
 

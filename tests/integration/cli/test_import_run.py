@@ -172,6 +172,47 @@ class OneRun(ImportTest):
         self.assertEqual(new("MGET", "a", "b"), [b"2", b"2"])
         self.switch(follower)
 
+    def interrupt_copy(self, how):
+        self.fill("'SET', member, 'old'", 3000, "key:")
+        relay, options = self.relay()
+        relay.hold_from(b"RESTORE")
+        first = self.start("--no-follow", *options)
+        wait_until(lambda: not relay.is_open.is_set(), 30, "the first page")
+        first.send_signal(how)
+        relay.is_open.set()
+        self.assertNotEqual(first.wait(30), 0)
+
+    def test_interrupted_copy_resumes_without_an_option(self):
+        self.interrupt_copy(signal.SIGINT)
+        self.client().ok("MGET", "key:1", "key:2")
+        self.run_cli(0, "--no-follow")
+        self.assert_equal()
+
+    @pytest.mark.core
+    def test_interrupted_copy_does_not_replace_newer_data(self):
+        names = ["added", *("key:%d" % n for n in range(1, 50))]
+        for how in (signal.SIGINT, signal.SIGKILL):
+            self.setUp()
+            self.interrupt_copy(how)
+            wait_until(lambda: self.proxy.info("clients")["connected_clients"] == "1", 30, "the last writes")
+            with self.proxy.client() as new:
+                self.assertNoErrors(new.pipeline([("SET", name, "new") for name in names]))
+                for args in (["--no-follow"], []):
+                    self.assertIn("add --overwrite", self.run_cli(1, *args))
+                    self.assertEqual(set(new("MGET", *names)), {b"new"})
+            self.assertNotIn("all keys again", self.run_cli(0, "--no-follow", "--overwrite"))
+
+    def test_resuming_does_not_replay_changes_over_newer_data(self):
+        for change in ("INCR a", "DEL a"):
+            self.setUp()
+            self.send("SET a 1")
+            self.run_cli(0, "--no-follow")
+            self.client().ok("SET", "a", 7)
+            self.run_cli(0, "--no-follow")  # has nothing to write, but must not forget
+            self.send(change)
+            self.assertIn("add --overwrite", self.run_cli(1, "--no-follow"))
+            self.assertEqual(self.client()("GET", "a"), b"7")
+
     def test_resuming_does_not_copy_everything_over_newer_data(self):
         for cause in ("DEBUG CHANGE-REPL-ID", "FLUSHALL"):
             self.setUp()

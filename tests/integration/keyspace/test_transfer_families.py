@@ -164,12 +164,12 @@ class Export:
         self.fill(self.proxy, 2000)
         with self.writing():
             for change in self.changes * 2:
-                export = self.start("export")
+                export = self.start("export", "--overwrite")
                 self.wait_copied(export)
                 self.change(*change)
                 export.kill()
                 export.wait()
-        self.finish(self.start("export", "--no-follow"))
+        self.finish(self.start("export", "--no-follow", "--overwrite"))
         self.assert_equal()
 
     def test_cutover(self):
@@ -308,6 +308,21 @@ class Import(TransferTest):
         wait_until(lambda: time.monotonic() > due, 30, "the renewal to be due")
         process.send_signal(signal.SIGCONT)
         wait_until(self.families, 30, "the family to return")
+
+    def test_only_the_writes_of_clients_prevent_resuming(self):
+        def probes():
+            return sum(node.calls("setrange") for node in self.cluster.nodes)
+
+        self.other("MSET", "a", 1, "b", 1)
+        self.finish(self.start("import", "--no-follow"))
+        before = probes()
+        self.cli("doctor")
+        wait_until(lambda: probes() > before, 30, "a write probe")
+        self.other("INCR", "a")
+        self.finish(self.start("import", "--no-follow"))
+        self.other("INCR", "a")
+        self.c.ok("RENAME", "b", "a")  # runs inside the module
+        self.assertIn("could replace newer data", self.finish(self.start("import", "--no-follow"), 1))
 
     def test_queue_that_fits_on_no_shard(self):
         limit = 40 << 20
