@@ -55,9 +55,9 @@ class Transfer:
         self.addCleanup(self.source.kill)
         self.directory = temp_dir("import")
 
-    def start(self, *args, command="import", terminal=None):
+    def start(self, *args, command="import", terminal=None, source=None):
         """Starts the command. Its output so far is process.output(). It reads from `terminal`, a pty."""
-        argv = [bin_path("keyway-cli"), *command.split(), self.source.addr, "--proxy", "127.0.0.1:%d" % self.proxy.port, "--share", "100", *args]
+        argv = [bin_path("keyway-cli"), *command.split(), source or self.source.addr, "--proxy", "127.0.0.1:%d" % self.proxy.port, "--share", "100", *args]
         path = os.path.join(temp_dir("output"), "output")
         with open(path, "w") as file:
             process = subprocess.Popen(["setsid", "--ctty", *argv] if terminal else argv, stdin=terminal or subprocess.DEVNULL, stdout=file, stderr=file, cwd=self.directory)

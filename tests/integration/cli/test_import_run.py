@@ -6,6 +6,7 @@ import random
 import signal
 import socket
 import subprocess
+import time
 from unittest import mock
 
 import pytest
@@ -131,6 +132,50 @@ class OneRun(ImportTest):
                 relay.is_open.set()
                 self.assertIn("key: its value differs", self.finish(verify, 3))
                 follower.kill()
+
+    def test_verify_limits_the_bytes_in_a_page_of_a_busy_list(self):
+        self.fill("'RPUSH', 'key', member", 2400, "x" * 4000)
+        relay, options = self.relay()
+        self.follow("--skip-verify", *options)
+        self.send("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 10000")
+        relay.hold_from(b"LRANGE")
+        verify = self.start(*options, command="import verify")
+        wait_until(lambda: not relay.is_open.is_set(), 30, "the first page")
+        self.send("LTRIM key 700 -1")  # asks for an overlap of 1,400 elements
+        relay.is_open.set()
+        self.finish(verify, 0)
+        pages = [int(argv[3]) - int(argv[2]) for _, _, _, argv, *_ in self.source("SLOWLOG", "GET", -1) if argv[0] == b"LRANGE"]
+        self.assertLess(max(pages) * 4000, 4 << 20)
+
+    def test_verify_is_throttled_again_once_its_pause_ends(self):
+        self.fill("'RPUSH', 'key', member", 4200, "x" * 20)  # 21 pages
+        relay = DelayRelay(self.source.port, 0.002)
+        self.addCleanup(relay.listener.close)
+        address = "127.0.0.1:%d" % relay.listener.getsockname()[1]
+        self.follow("--skip-verify", "--share", "4", source=address)
+        script = "redis.call('RENAME', 'key', 'other'); redis.call('LSET', 'other', 0, ARGV[1]); redis.call('RENAME', 'other', 'key')"
+        relay.hold_from(b"PAUSE")
+        with self.writing(self.source, lambda: [("EVAL", script, 0, random.random())], backoff=0):
+            verify = self.start(command="import verify", source=address)
+            wait_until(lambda: not relay.is_open.is_set(), 60, "the pause")
+        relay.hold_from(b"\r\n200\r\n$3\r\n399\r\n")
+        relay.is_open.set()
+        wait_until(lambda: not relay.is_open.is_set(), 30, "the second page")
+        self.send("DEL missing")  # waits for the pause to end
+        begun = time.monotonic()
+        relay.is_open.set()
+        self.finish(verify, 0)
+        self.assertGreater(time.monotonic() - begun, 17 * 0.004 / 0.04)  # pages, their round trip, and the share
+
+    @pytest.mark.core
+    def test_overwrite_still_applies_after_a_difference(self):
+        self.send("SET a 1")
+        follower = self.follow("--overwrite")
+        self.client().ok("SET", "a", 2)
+        self.run_cli(3, command="import verify")
+        self.send("SWAPDB 0 1")
+        self.wait_output(follower, READY, 2)
+        self.assert_equal()
 
     def test_going_back_does_not_inherit_force(self):
         keyboard, terminal = os.openpty()
