@@ -223,13 +223,14 @@ static int run_job(struct kw_import_job *job) {
 static int run_export(struct kw_cli_context *cli) {
     static char state[NAME_SIZE], scope[NAME_SIZE];
     int code = KW_EXIT_FAILED;
-    if (kw_cli_naming_read(&export.naming, cli->proxy) &&
+    bool has_naming = kw_cli_naming_read(&export.naming, cli->proxy);
+    (void)snprintf(scope, sizeof(scope), "export-%u-%u", export.naming.databases, export.naming.spread);
+    options.scope = scope;
+    if (has_naming && !kw_import_delegate(&options, &code) && open_target() &&
         kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command) &&
         load_families()) {
         (void)snprintf(state, sizeof(state), "keyway-export-%s", options.target);
-        (void)snprintf(scope, sizeof(scope), "export-%u-%u", export.naming.databases, export.naming.spread);
         if (options.state == NULL) options.state = state;
-        options.scope = scope;
         options.source_login = cli->login;
         options.not_empty_hint = reverse
                                      ? "--reverse overwrites only a server that `import --switch` has made read-only."
@@ -239,8 +240,7 @@ static int run_export(struct kw_cli_context *cli) {
         options.to_source = to_source;
         options.reload_mapping = reload_mapping;
         options.cut_over = cut_over;
-        if (!kw_import_delegate(&options, &code) && open_target())
-            code = kw_import_job_execute(&options, cli->pool.topology, NULL, run_job);
+        code = kw_import_job_execute(&options, cli->pool.topology, NULL, run_job);
     }
     kw_cli_naming_deinit(&export.naming);
     kw_cli_redis_node_close(&export.target);
@@ -278,7 +278,9 @@ static bool check(struct kw_cli_context *cli) {
 static const struct kw_cli_option options_table[] = {
     {"switch", NULL, "Once verified, pause writes, copy the last changes and make the cluster read-only",
      .flag = &options.switches, .actions = COPY},
-    {"reverse", NULL, "Use the login of the import's source, which `export` then overwrites", .flag = &reverse},
+    {"reverse", NULL,
+     "Overwrite the server that you have imported from and cut over, using its login. `verify` only uses the login.",
+     .flag = &reverse},
     {"dry-run", NULL, "Print the changes without making them", .flag = &options.dry_run, .actions = COPY},
     {"force", NULL, "Allow --reverse to empty the databases that are empty in Keyway", .flag = &kw_cli.force,
      .actions = COPY},
