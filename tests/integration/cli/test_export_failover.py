@@ -33,7 +33,7 @@ class WayBack(Transfer):
 
 class Crashes(WayBack, unittest.TestCase):
     def deploy(self, replicas=1):
-        self.cluster = Cluster(1, replicas, node_timeout=60000)
+        self.cluster = Cluster(1, replicas, node_timeout=60000, config=harness.NO_PERSISTENCE)
         self.addCleanup(self.cluster.stop)
         self.primary, self.replica = self.cluster.nodes[0], self.cluster.nodes[-1]
         self.primary("CONFIG", "SET", "repl-ping-replica-period", 3600)  # a PING could reach only the export
