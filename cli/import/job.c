@@ -3,6 +3,7 @@
  * until the copy is verified and the operator asks for the cutover. A job that stops earlier can be resumed
  * (checkpoint.c).
  */
+#include <limits.h>
 #include <signal.h>
 #include <unistd.h>
 
@@ -63,12 +64,11 @@ bool kw_import_may_write(struct kw_import_job *job) {
     job->shares_target = job->shares_target && is_target_protected(job);
     if (!job->shares_target) return true;
     kw_import_start_again(job, "a write was skipped"); /* in case a failover clears the error */
-    return kw_import_fail(
-        job,
-        "Cannot resume the %s: the previous run ended abruptly, or %s has received other writes since. "
-        "Nothing was copied, because that could replace newer data. If no application has written to "
-        "the copy, add --overwrite to continue.",
-        job->options->noun, job->options->target);
+    return kw_import_fail(job,
+                          "Cannot resume the %s: %s may have received other writes since the previous run. "
+                          "Nothing was copied, because that could replace newer data. If no application has written to "
+                          "the copy, add --overwrite to continue.",
+                          job->options->noun, job->options->target);
 }
 
 /* A key can move between sources while changes are being missed, so all of them start again. */
@@ -172,7 +172,9 @@ static void check_target(struct kw_import_job *job) {
     if (!kw_import_job_await_target(job) || job->needs_rescan) return;
     kw_import_update_filled(job);
     unsigned empty = find_empty(job, job->claimed);
-    job->shares_target = job->writes != job->final_writes && empty != job->claimed;
+    job->shares_target = job->final_writes != KW_IMPORT_UNKNOWN && job->writes != job->final_writes &&
+                         empty != job->claimed && is_target_protected(job);
+    if (!job->shares_target) job->final_writes = KW_IMPORT_UNKNOWN;
     empty &= job->filled;
     if (empty != 0)
         kw_import_start_again(job, "database %d on %s is empty", __builtin_ctz(empty), job->options->target);
@@ -275,6 +277,7 @@ static unsigned advance(struct kw_import_job *job) {
 
 /* Lets the next run notice the writes of other clients. A complete job has just counted all writes. */
 static void record_last_write(struct kw_import_job *job) {
+    if (job->has_differed) job->final_writes = LLONG_MAX;
     if (job->has_differed || (job->shares_target && job->protects_target)) return;
     if (job->complete || kw_import_check_history(job)) job->final_writes = job->writes;
 }

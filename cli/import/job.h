@@ -268,7 +268,7 @@ struct kw_import_job {
     unsigned filled;                         /* those of them that should have keys by now */
     unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
     long long writes;                        /* how many write commands those primaries have run */
-    long long final_writes;                  /* `writes` when a run last ended, or KW_IMPORT_UNKNOWN */
+    long long final_writes;                  /* `writes` after the run, KW_IMPORT_UNKNOWN, or LLONG_MAX if suspect */
     unsigned long long mapping;              /* see kw_import_remap() */
     struct kw_import_writers writers;        /* this run's */
     struct kw_import_writers old_writers;    /* the previous run's, while their writes may still run */

@@ -228,10 +228,12 @@ class OneRun(ImportTest):
         self.assertNotEqual(first.wait(30), 0)
 
     def test_interrupted_copy_resumes_without_an_option(self):
-        self.interrupt_copy(signal.SIGINT)
-        self.client().ok("MGET", "key:1", "key:2")
-        self.run_cli(0, "--no-follow")
-        self.assert_equal()
+        for how in (signal.SIGINT, signal.SIGKILL):
+            self.setUp()
+            self.interrupt_copy(how)
+            self.client().ok("MGET", "key:1", "key:2")
+            self.run_cli(0, "--no-follow")
+            self.assert_equal()
 
     @pytest.mark.core
     def test_interrupted_copy_does_not_replace_newer_data(self):
@@ -240,6 +242,9 @@ class OneRun(ImportTest):
             self.setUp()
             self.interrupt_copy(how)
             wait_until(lambda: self.proxy.info("clients")["connected_clients"] == "1", 30, "the last writes")
+            if how == signal.SIGKILL:
+                for name in os.listdir(self.directory):
+                    os.utime(os.path.join(self.directory, name), (time.time() - 601,) * 2)
             with self.proxy.client() as new:
                 self.assertNoErrors(new.pipeline([("SET", name, "new") for name in names]))
                 for args in (["--no-follow"], []):
