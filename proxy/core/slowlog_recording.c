@@ -97,7 +97,8 @@ static struct kw_slow_entry *push_entry(struct kw_slowlog *log, size_t max) {
     return entry;
 }
 
-static void pack(struct kw_str *packed, const char *bytes, size_t len, size_t max) {
+/* Inlines both appends, because an overloaded proxy logs every request. */
+__attribute__((flatten)) static void pack(struct kw_str *packed, const char *bytes, size_t len, size_t max) {
     kw_str_append(packed, &len, sizeof(len));
     kw_str_append(packed, bytes, len < max ? len : max);
 }
