@@ -221,6 +221,16 @@ class Claims(Base):
             self.assertEqual(self.state(successor, "repeated_takeovers"), takeovers)
         self.assertEqual(self.full_syncs(), syncs)
 
+    def test_a_claim_arrives_during_the_pause_of_a_backup(self):
+        """The module takes any pause for that of a planned failover, so the leader restores the roles."""
+        successor, syncs = self.kill_primary(), self.full_syncs()
+        with successor.client() as backup:
+            self.assertEqual(backup("KW.PAUSE", 600000), 1)
+            self.claim()
+            self.assertEqual(backup("KW.PAUSE", 0), 1)
+        self.wait_settled(successor)
+        self.assertEqual(self.full_syncs(), syncs)
+
     def test_a_replica_is_promoted_after_takeovers_that_the_leader_has_missed(self):
         successor = self.kill_primary()
         self.c.ok("CONFIG", "SET", "durable", 0)

@@ -822,6 +822,28 @@ class OnRedis(Contents, AtomicTest):
 class OnValkey(Contents, AtomicTest):
     release = "valkey-9.1"
 
+    def test_restart_keeps_keys_that_arrive_individually_after_an_interrupted_job(self):
+        """At startup, the server deletes the keys of each job that its file does not end, unless it owns their slots."""
+        self.replicas = 0
+        self.start()
+        self.names += ["%s:more:%d" % (self.tag, i) for i in range(5000)]
+        self.c.ok("MSET", self.tag, "deleted", *(arg for name in self.names for arg in (name, name)))
+        self.c.ok("SET", self.cluster.key(1), "kept")
+        self.begin_and_stop_before_handover()
+        self.source("ACL", "SETUSER", self.source.user, "-cluster|migrateslots")
+        self.meta.leader()("CONFIG", "SET", "move-share", 1)
+        self.target.kill()
+        self.c.ok("DEL", self.tag)
+        self.target.start()
+        wait_until(lambda: self.target.calls("restore-asking") > 600, 60, "more than one batch to arrive")
+        self.target.kill()
+        self.target.start()
+        self.meta.leader()("CONFIG", "SET", "move-share", 100)
+        self.finish()
+        self.target.restart()
+        self.finish()
+        self.assertIsNone(self.c("GET", self.tag))
+
     def test_fence_does_not_pause_an_import(self):
         self.start()
         self.begin_and_stop_before_handover()
