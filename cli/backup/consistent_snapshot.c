@@ -103,8 +103,7 @@ static bool count_unpauses(struct kw_backup_shards *shards, long long *sum) {
     return true;
 }
 
-/* If a primary lacks the module, sets `expiry_ms` to the length of its pause, which allows for the last attempt's time.
- */
+/* If a primary lacks the module, sets `expiry_ms` to the length of its pause, which grows with `last_ms`. */
 static bool pause_writes(struct kw_backup_shards *shards, uint64_t last_ms, unsigned *expiry_ms) {
     char error[KW_CLI_LINK_ERROR_SIZE];
     if (!kw_backup_ask(shards, PAUSE)) return false;

@@ -80,7 +80,7 @@ static redisReply *await_primary(struct kw_import *import, bool *has_restarted) 
         }
         freeReplyObject(reply);
         kw_import_show_status(job, "Waiting for primary %s to return or be replaced.", import->address);
-        for (unsigned i = 0; i < job->count; i++) kw_import_feed_acknowledge(&job->sources[i]);
+        kw_import_watch_sources(job);
     }
     return NULL;
 }

@@ -144,12 +144,7 @@ static void select_databases(const char *address) {
 
 static int run_import(struct kw_cli_context *cli) {
     static char proxy[KW_CLI_ADDRESS_SIZE];
-    struct kw_topology *topology =
-        is_cluster ? kw_cli_topology_read(&options.source_login, cli->args[0], TIMEOUT_MS) : NULL;
-    if (!(is_cluster ? topology != NULL : is_standalone(cli->args[0])) || !kw_cli_open_proxy(cli)) {
-        kw_topology_unref(topology);
-        return KW_EXIT_FAILED;
-    }
+    if ((!is_cluster && !is_standalone(cli->args[0])) || !kw_cli_open_proxy(cli)) return KW_EXIT_FAILED;
     options.target = kw_cli_address_format(proxy, cli->host, cli->port);
     options.target_login = kw_cli_credentials()->proxy;
     options.target_is_proxy = true;
@@ -159,9 +154,13 @@ static int run_import(struct kw_cli_context *cli) {
     options.to_target = to_target;
     options.to_source = to_source;
     options.cut_over = cut_over;
-    int code;
-    if (!kw_import_delegate(&options, &code)) code = kw_import_job_execute(&options, topology, cli->args[0], run_job);
-    kw_topology_unref(topology);
+    int code = KW_EXIT_FAILED;
+    if (!kw_import_delegate(&options, &code)) { /* a running job may have outlived the node at this address */
+        struct kw_topology *topology =
+            is_cluster ? kw_cli_topology_read(&options.source_login, cli->args[0], TIMEOUT_MS) : NULL;
+        if (!is_cluster || topology != NULL) code = kw_import_job_execute(&options, topology, cli->args[0], run_job);
+        kw_topology_unref(topology);
+    }
     return code == KW_EXIT_OK && (has_switched || (options.switches && !options.dry_run)) ? offer_way_back(cli) : code;
 }
 

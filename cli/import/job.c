@@ -64,11 +64,12 @@ bool kw_import_may_write(struct kw_import_job *job) {
     job->shares_target = job->shares_target && is_target_protected(job);
     if (!job->shares_target) return true;
     kw_import_start_again(job, "a write was skipped"); /* in case a failover clears the error */
-    return kw_import_fail(job,
-                          "Cannot resume the %s: %s may have received other writes since the previous run. "
-                          "Nothing was copied, because that could replace newer data. If no application has written to "
-                          "the copy, add --overwrite to continue.",
-                          job->options->noun, job->options->target);
+    return kw_import_fail(
+        job,
+        "Cannot resume the %s: %s may have received other writes since the previous run, including to "
+        "another database or from a slot or family move. Nothing was copied, because that could replace "
+        "newer data. If no application has written to the copy, add --overwrite to continue.",
+        job->options->noun, job->options->target);
 }
 
 /* A key can move between sources while changes are being missed, so all of them start again. */
@@ -162,7 +163,7 @@ static void await_old_writers(struct kw_import_job *job) {
     while (!kw_import_failed(job) && !kw_import_close_old_writers(job)) {
         if (kw_cli_screen_interrupted())
             kw_import_fail(job, "Interrupted while waiting for proxy %s. Nothing was copied.", job->old_writers.proxy);
-        for (unsigned i = 0; i < job->count; i++) kw_import_feed_acknowledge(&job->sources[i]);
+        kw_import_watch_sources(job);
         kw_process_pause_ms(POLL_MS);
     }
 }
@@ -174,7 +175,6 @@ static void check_target(struct kw_import_job *job) {
     unsigned empty = find_empty(job, job->claimed);
     job->shares_target = job->final_writes != KW_IMPORT_UNKNOWN && job->writes != job->final_writes &&
                          empty != job->claimed && is_target_protected(job);
-    if (!job->shares_target) job->final_writes = KW_IMPORT_UNKNOWN;
     empty &= job->filled;
     if (empty != 0)
         kw_import_start_again(job, "database %d on %s is empty", __builtin_ctz(empty), job->options->target);
@@ -201,6 +201,7 @@ static void begin(struct kw_import_job *job) {
     }
     await_old_writers(job);
     if (!kw_import_failed(job)) check_target(job);
+    if (!job->shares_target) job->final_writes = KW_IMPORT_UNKNOWN;
     if (!kw_import_failed(job)) check_functions(job);
     if (!kw_import_failed(job)) (void)update_mapping(job);
     restart_if_needed(job);

@@ -534,6 +534,8 @@ bool kw_import_feed_advance(struct kw_import *import, unsigned long long offset)
 bool kw_import_catch_up(struct kw_import_job *job);
 /* Sends a heartbeat if one is due, so that the source keeps the connection open. */
 void kw_import_feed_acknowledge(struct kw_import *import);
+/* Sends all heartbeats during a long wait. Fails the job and closes a stream that its source would wait for. */
+void kw_import_watch_sources(struct kw_import_job *job);
 /* Sets `end_offset` and `is_primary` from INFO replication. Returns false after failing the job. */
 bool kw_import_read_offset(struct kw_import *import);
 /* Does the same with the next reply of a pipeline on the key's `from`. Returns the offset. */

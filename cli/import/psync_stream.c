@@ -20,6 +20,7 @@
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
 #include "cluster/nodes/node_info.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 5000, BACKLOG_WAIT_MS = 5000, POLL_MS = 20, ACK_MS = 1000, ARGS_INLINE = 64, READ_MS = 100 };
@@ -117,6 +118,11 @@ static void reveal_database(struct kw_import *import, redisContext *link) {
 static bool start_psync(struct kw_import *import, redisContext *link) {
     if (import->selected == KW_IMPORT_UNKNOWN) reveal_database(import, link);
     redisReply *reply = kw_cli_link_command(link, "PSYNC %s %llu", import->replid, import->offset + 1);
+    if (kw_module_is_rejection(kw_redis_error(reply, ""))) { /* wait for the primary's lease */
+        freeReplyObject(reply);
+        reply = kw_import_keep(import->job,
+                               kw_import_ask_source(import, link, "PSYNC %s %llu", import->replid, import->offset + 1));
+    }
     const char *text = kw_redis_string(reply);
     bool good = strncmp(text, "CONTINUE", 8) == 0;
     /* After a failover, the new replication ID follows. */
@@ -195,36 +201,42 @@ bool kw_import_feed_open(struct kw_import *import) {
 /* ---- Protecting the source */
 
 /* A server waits for its replicas before it saves and exits. */
-static void check_shutdown(struct kw_import *import) {
-    if (kw_redis_info_find(kw_import_source_info(import, "server"), "shutdown_in_milliseconds") != NULL)
-        kw_import_fail(import->job,
-                       "The %s stopped because %s is shutting down. Run the same command again once it is back.",
-                       import->job->options->noun, import->address);
+static bool check_shutdown(struct kw_import *import) {
+    return kw_redis_info_find(kw_import_source_info(import, "server"), "shutdown_in_milliseconds") == NULL ||
+           kw_import_fail(import->job,
+                          "The %s stopped because %s is shutting down. Run the same command again once it is back.",
+                          import->job->options->noun, import->address);
 }
 
 /* 'min-replicas-to-write' counts every connection that sends heartbeats, whatever their offset. */
-static void check_min_replicas(struct kw_import *import) {
+static bool check_min_replicas(struct kw_import *import) {
     struct kw_node_info node = {0};
     const char *info = kw_import_source_info(import, "replication");
     long long good = kw_redis_info_number(info, "min_slaves_good_slaves");
     (void)kw_node_info_parse(&node, info, strlen(info));
-    if (good <= 0 || kw_node_info_is_replica(&node)) return;
+    if (good <= 0 || kw_node_info_is_replica(&node)) return true;
     const redisReply *reply = kw_import_ask_source(import, import->source, "CONFIG GET min-replicas-to-write");
     long long required = kw_redis_len(reply) == 2 ? strtoll(kw_redis_string(reply->element[1]), NULL, 10) : 1;
-    if (good >= required && good - node.followers < required)
-        kw_import_fail(import->job,
-                       "The %s stopped because %s has too few replicas for its 'min-replicas-to-write', and would "
-                       "accept writes by counting this command as one. Restore its replicas or lower the setting, then "
-                       "run the same command again.",
-                       import->job->options->noun, import->address);
+    if (good < required || good - node.followers >= required) return true;
+    return kw_import_fail(
+        import->job,
+        "The %s stopped because %s has too few replicas for its 'min-replicas-to-write', and would "
+        "accept writes by counting this command as one. Restore its replicas or lower the setting, then "
+        "run the same command again.",
+        import->job->options->noun, import->address);
 }
 
 static void watch_source(struct kw_import *import) {
-    if (kw_clock_ms() - import->watched_ms < WATCH_MS || kw_import_failed(import->job)) return;
-    check_shutdown(import);
-    check_min_replicas(import);
+    if (kw_clock_ms() - import->watched_ms < WATCH_MS) return;
+    if (!check_shutdown(import) || !check_min_replicas(import) || import->source->err != 0) feed_close(import);
     import->watched_ms = kw_clock_ms();
-    if (kw_import_failed(import->job)) feed_close(import);
+}
+
+void kw_import_watch_sources(struct kw_import_job *job) {
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        kw_import_feed_acknowledge(import);
+        if (import->feed != NULL) watch_source(import);
+    }
 }
 
 /* ---- Reading */
@@ -277,7 +289,7 @@ static void drain(struct kw_import *import, unsigned long long limit) {
     }
     kw_import_feed_acknowledge(import);
     if (import->feed->err != 0) feed_close(import);
-    watch_source(import);
+    if (!kw_import_failed(import->job)) watch_source(import);
 }
 
 static void receive(struct kw_import *import, unsigned long long limit) {

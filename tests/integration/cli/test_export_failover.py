@@ -1,4 +1,4 @@
-"""keyway-cli export while Keyway's primaries fail over or restart."""
+"""keyway-cli export and import --cluster while the source's primaries fail over or restart."""
 
 import random
 import signal
@@ -57,6 +57,22 @@ class Crashes(WayBack, unittest.TestCase):
         self.assertNotIn(AGAIN, self.go_back(export))
         self.assertEqual(self.source.calls("incr"), 1, "the change was not replayed")
 
+    def test_new_primary_has_no_lease_yet(self):
+        self.deploy()
+        export = self.follow()
+        export.send_signal(signal.SIGSTOP)
+        self.primary.kill()
+        self.promote()
+        new = self.replica
+        epoch = new("CLUSTER", "BUMPEPOCH").split()[1]
+        new("KW.LEASE", "GRANT", new.info("keyway")["keyway_lease_serial"], 1, epoch, 0, new.id, 1, self.primary.id)
+        wait_until(lambda: new.info("keyway")["keyway_lease_fences"] != "0", 30, "the fence")
+        export.send_signal(signal.SIGCONT)
+        self.wait_output(export, "no lease")
+        new("KW.LEASE", "OFF")
+        self.wait_output(export, FOLLOWED + new.addr)
+        self.assertNotIn(AGAIN, self.go_back(export))
+
     def test_unresponsive_primary(self):
         self.deploy()
         export = self.follow()
@@ -101,6 +117,46 @@ class Crashes(WayBack, unittest.TestCase):
         self.assertEqual(self.source("GET", "counter"), b"1")
         self.run_cli(0, "--reverse", "--overwrite", "--no-follow", command="export")
         self.assertEqual(self.source("DBSIZE"), 0)
+
+
+class ImportOfCluster(Transfer, unittest.TestCase):
+    def follow(self, replicas):
+        self.old = Cluster(2, replicas, node_timeout=60000, config=harness.NO_PERSISTENCE, module=False)
+        self.addCleanup(self.old.stop)
+        cluster = Cluster(1, 0)
+        self.addCleanup(cluster.stop)
+        self.proxy = Proxy(cluster)
+        self.addCleanup(self.proxy.stop)
+        self.directory, self.seed = harness.temp_dir("import"), self.old.nodes[0].url
+        self.keys = [self.old.key(0), self.old.key(1)]
+        for node, key in zip(self.old.nodes, self.keys):
+            node("SET", key, 1)
+        run = self.start("--cluster", source=self.seed)
+        self.wait_output(run, "Ready to cut over")
+        return run
+
+    def test_cutover_after_the_loss_of_the_node_that_the_command_names(self):
+        run = self.follow(replicas=1)
+        first, second, successor, _ = self.old.nodes
+        successor("CLUSTER", "FAILOVER")
+        self.wait_output(run, FOLLOWED + successor.addr)
+        first.kill()
+        for node, key in zip((successor, second), self.keys):
+            node("INCR", key)
+        self.assertIn(successor.addr + " is now read-only", self.run_cli(0, "--cluster", "--switch", "--skip-verify", source=self.seed))
+        self.assertNotIn(AGAIN, self.finish(run, 0))
+        with self.proxy.client() as c:
+            self.assertEqual(c("MGET", *self.keys), [b"2", b"2"])
+
+    @pytest.mark.core
+    def test_waiting_for_one_primary_does_not_delay_the_shutdown_of_another(self):
+        run = self.follow(replicas=0)
+        for node, key in zip(self.old.nodes, self.keys):
+            node("CONFIG", "SET", "shutdown-timeout", 600)
+            node("INCR", key)
+            node.proc.terminate()
+            node.proc.wait(20)
+            self.wait_output(run, "to return or be replaced")
 
 
 class RollingUpgrade(WayBack, AttachedTest):

@@ -252,6 +252,17 @@ class OneRun(ImportTest):
                     self.assertEqual(set(new("MGET", *names)), {b"new"})
             self.assertNotIn("all keys again", self.run_cli(0, "--no-follow", "--overwrite"))
 
+    def test_killed_run_does_not_keep_the_write_count_of_an_earlier_one(self):
+        self.send("SET a 1")
+        self.run_cli(0, "--no-follow")
+        self.send("DEBUG CHANGE-REPL-ID")
+        follower = self.follow("--overwrite")
+        follower.kill()
+        follower.wait()
+        self.send("INCR a")
+        self.run_cli(0, "--no-follow")
+        self.assert_equal()
+
     def test_resuming_does_not_replay_changes_over_newer_data(self):
         for change in ("INCR a", "DEL a"):
             self.setUp()
