@@ -105,6 +105,7 @@ static void load_checkpoint(struct kw_import_job *job, FILE *file) {
         } else if (kw_starts_with(line, (size_t)len, "source ")) {
             import = load_source(job, line);
             if (import == NULL) kw_import_start_again(job, "the previous run read from another primary");
+            job->source_replaced |= import == NULL;
         } else if (kw_starts_with(line, (size_t)len, "key ") && import != NULL) {
             load_key(import, line + strlen("key "));
         }

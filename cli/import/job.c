@@ -56,7 +56,7 @@ static unsigned find_empty(struct kw_import_job *job, unsigned databases) {
 /* With --switch, the operator states that the applications still use the source. */
 static bool is_target_protected(const struct kw_import_job *job) {
     bool trusts_source = job->options->may_recopy || job->options->overwrites ||
-                         (job->request.action == KW_IMPORT_SWITCH && !job->source_restarted);
+                         (job->request.action == KW_IMPORT_SWITCH && !job->source_replaced);
     return job->protects_target && !trusts_source;
 }
 

@@ -294,11 +294,11 @@ struct kw_import_job {
     bool complete;        /* the target and its replicas have every write that preceded the end of the last phase */
     bool in_doubt;        /* a write that got no reply from its node may still run, so no key may be copied */
     bool switched;
-    bool source_restarted;   /* since the previous run, so the target may have the only copy of the data */
-    bool needs_mapping;      /* the sources' key families may have changed since `reload_mapping` last succeeded */
-    bool found_locks;        /* the last cutover was postponed because of a cross-slot transaction */
-    uint64_t deadline_ms;    /* while clients are paused: when to stop copying. Otherwise 0. */
-    uint64_t paused_ms;      /* how long the last cutover paused clients */
+    bool source_replaced; /* or restarted, since the previous run, so the target may have the only copy of the data */
+    bool needs_mapping;   /* the sources' key families may have changed since `reload_mapping` last succeeded */
+    bool found_locks;     /* the last cutover was postponed because of a cross-slot transaction */
+    uint64_t deadline_ms; /* while clients are paused: when to stop copying. Otherwise 0. */
+    uint64_t paused_ms;   /* how long the last cutover paused clients */
     unsigned long long keys; /* for the final report */
     char rescan_reason[512]; /* follows "because"; "" for the first scan */
     char error[768];         /* fatal error, or "" */

@@ -35,7 +35,7 @@ bool kw_import_open(struct kw_import *import) {
     if (strcmp(run_id, import->run_id) != 0)
         kw_import_start_again(import->job, "%s %s since the previous run", import->address,
                               import->run_id[0] != '\0' ? "has restarted" : "has become a primary");
-    import->job->source_restarted |= import->run_id[0] != '\0' && strcmp(run_id, import->run_id) != 0;
+    import->job->source_replaced |= import->run_id[0] != '\0' && strcmp(run_id, import->run_id) != 0;
     memcpy(import->run_id, run_id, sizeof(run_id));
     learn_commands(import);
     return true;

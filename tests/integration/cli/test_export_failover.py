@@ -1,5 +1,7 @@
 """keyway-cli export and import --cluster while the source's primaries fail over or restart."""
 
+import contextlib
+import os
 import random
 import signal
 import unittest
@@ -107,6 +109,20 @@ class Crashes(WayBack, unittest.TestCase):
         export.send_signal(signal.SIGCONT)
         self.assertIn(FOLLOWED, self.finish(export, 0))
         self.assert_equal()
+
+    def test_switch_keeps_the_copy_if_the_new_primary_is_empty(self):
+        self.deploy()
+        self.source("SET", "kept", 1)
+        export = self.follow()
+        self.primary.kill()
+        self.replica.kill()
+        with contextlib.suppress(FileNotFoundError):
+            os.remove(os.path.join(self.replica.dir, "dump.rdb"))
+        self.replica.start()
+        self.promote()
+        self.assertIn("may have lost its data", self.finish(export, 1))
+        self.assertIn("Keyway still has all its data", self.run_cli(1, "--reverse", "--switch", command="export"))
+        self.assertEqual(self.source("GET", "kept"), b"1")
 
     def test_copy_is_kept_if_a_primary_restarts_empty(self):
         self.deploy(replicas=0)
