@@ -285,9 +285,8 @@ class ThreeNodes(FollowTest):
         wait_until(lambda: "the secret was rejected" in proxy.log(), 10, "the reason in the log")
         self.assertNotIn("not this one", proxy.log())
         self.assertIn("meta-secret", proxy.log().split("the secret was rejected", 1)[1])
-        info = proxy.info("metadata")
-        self.assertEqual(info["meta_link"], "down")
-        self.assertIn("WRONGPASS", info["meta_last_error"])
+        self.assertEqual(proxy.info("metadata")["meta_link"], "down")
+        wait_until(lambda: "WRONGPASS" in proxy.info("metadata")["meta_last_error"], 10, "an attempt that did not time out")
         with proxy.client() as c:
             self.assert_serves(c, "by-seeds")
             self.assertError(c("KEYWAY", "STATUS"), "ERR No metadata node is reachable")

@@ -252,6 +252,8 @@ class OrderWithMultipleConnections(harness.ProxyTest):
         slow, other = self.client(rcvbuf=4096), self.client()
         slow.ok("SET", large, "x" * (1 << 20))
         slow.send(harness.encode("GET", large) * 100)
+        unread = lambda: max(map(int, harness.re.findall(rb" omem=(\d+)", other("CLIENT", "LIST"))))
+        harness.wait_until(lambda: unread() > 1 << 20, what="the pause")  # A connection that has another client's request never pauses.
 
         def has_two_connections():
             other.ok("STRLEN", large)
