@@ -4,7 +4,11 @@
 set -eu
 mkdir -p "$1"
 cd "$1"
-name=$(date -u +%Y-%m-%dT%H%M%SZ)
+
+# The CronJob's concurrency policy does not cover a Job that was created by hand.
+exec 9>>.lock
+flock 9 || echo "Cannot lock $1/.lock. Do not start another backup until this one has finished." >&2
+while name=$(date -u +%Y-%m-%dT%H%M%SZ) && [ -e "$name" ]; do sleep 1; done
 
 # A backup gets its name only when it is complete, so a failed one never displaces a good one.
 rm -rf incomplete
