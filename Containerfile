@@ -12,7 +12,8 @@ FROM ${BASE} AS build
 ARG PACKAGES=source
 WORKDIR /src
 COPY . .
-RUN [ "$PACKAGES" = prebuilt ] || ./dev package
+# The version comes from the commit, so the build needs git.
+RUN [ "$PACKAGES" = prebuilt ] || { apt-get update && apt-get install -y --no-install-recommends git && ./dev package; }
 
 FROM ${BASE}
 # "redis", or "valkey" on Debian 13.

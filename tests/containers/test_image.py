@@ -87,7 +87,9 @@ class TestImage(unittest.TestCase):
         self.assertEqual(podman.run("wait", demo.id), "1")
 
     def test_build_from_source(self):
-        self.check_demo(podman.image("source"))
+        demo = self.check_demo(podman.image("source"))
+        if os.path.isdir(os.path.join(harness.REPO, ".git")):  # the repository of a linked worktree is outside the build context
+            self.assertNotIn("unknown", podman.run("exec", demo.id, "keyway-cli", "--version"))
 
     def test_valkey(self):
         if podman.RELEASE == "bookworm":
@@ -98,7 +100,7 @@ class TestImage(unittest.TestCase):
     def test_one_program_per_container(self):
         image, password = podman.image(), 'a "hard" $password\\'
         redis_port, bus_port, meta_port, raft_port, port, metrics_port = (free_port() for _ in range(6))
-        common = [*LOCKED_DOWN, *env(cluster_username="keyway", cluster_password=password, secret="long enough", meta_secret="long enough")]
+        common = [*LOCKED_DOWN, *env(cluster_username="keyway", cluster_password=password, meta_secret="long enough")]
         meta_address = "127.0.0.1:%d" % meta_port
         redis = podman.Container(*common, volume(), image, "redis-node", "--port", str(redis_port), "--cluster-port", str(bus_port))
         settings = env(port=meta_port, raft_port=raft_port, peers="1=%s:%d" % (meta_address, raft_port), metrics_port=0)
