@@ -9,6 +9,7 @@
 
 #include "base/clock.h"
 #include "cli/connect/link.h"
+#include "cli/connect/redis_node.h"
 #include "cli/import/job.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
@@ -23,6 +24,45 @@ bool kw_import_fail(struct kw_import_job *job, const char *fmt, ...) {
     if (!kw_import_failed(job)) (void)vsnprintf(job->error, sizeof(job->error), fmt, args);
     va_end(args);
     return false;
+}
+
+/* ---- The primaries of a source cluster */
+
+struct kw_import *kw_import_find_source(struct kw_import_job *job, const char *address) {
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        if (strcmp(import->address, address) == 0) return import;
+    }
+    return NULL;
+}
+
+/* Each call queries another node, because any of them may be down or outdated. */
+static void refresh_topology(struct kw_import_job *job) {
+    char error[KW_CLI_LINK_ERROR_SIZE];
+    const char *address = job->topology->nodes[job->queries++ % job->topology->node_count].addr;
+    struct kw_topology *fresh = kw_cli_topology_fetch(&job->options->source_login, address, STALL_MS, true, error);
+    bool is_usable = fresh != NULL && fresh->owned_slots == KW_SLOT_COUNT;
+    kw_topology_unref(is_usable ? job->topology : fresh);
+    if (is_usable) job->topology = fresh;
+}
+
+const struct kw_topo_node *kw_import_find_primary(struct kw_import *import) {
+    struct kw_import_job *job = import->job;
+    const struct kw_topo_node *found = NULL;
+    refresh_topology(job);
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        const struct kw_topo_node *owner = &job->topology->nodes[job->topology->owner[slot]];
+        if (strcmp(owner->addr, import->address) == 0) return owner;
+        if (&job->sources[job->owners[slot]] == import && kw_import_find_source(job, owner->addr) == NULL)
+            found = owner;
+    }
+    return found;
+}
+
+/* Returns true if `address` is a source, and one node reports that its shard has another primary. */
+static bool is_replaced(struct kw_import_job *job, const char *address) {
+    struct kw_import *import = job->topology != NULL ? kw_import_find_source(job, address) : NULL;
+    const struct kw_topo_node *primary = import != NULL ? kw_import_find_primary(import) : NULL;
+    return primary != NULL && strcmp(primary->addr, address) != 0;
 }
 
 /* ---- Connections */
@@ -121,7 +161,7 @@ bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *a
         unsigned long long waited_ms = kw_clock_ms() - begun_ms;
         if (waited_ms < STALL_MS) continue;
         kw_import_show_status(job, "Waiting for %s, which has not responded for %llus.", address, waited_ms / 1000);
-        if (waited_ms < TIMEOUT_MS && !kw_cli_screen_interrupted() && !kw_import_is_replaced(job, address)) continue;
+        if (waited_ms < TIMEOUT_MS && !kw_cli_screen_interrupted() && !is_replaced(job, address)) continue;
         link->err = REDIS_ERR_OTHER; /* a late reply must not be taken for that of another command */
         return kw_import_fail(job, "%s has not responded for %llus. " KW_IMPORT_RERUN, address, waited_ms / 1000);
     }

@@ -9,7 +9,6 @@
 
 #include "base/clock.h"
 #include "cli/connect/link.h"
-#include "cli/connect/redis_node.h"
 #include "cli/import/job.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
@@ -19,44 +18,7 @@
 enum { TIMEOUT_MS = 1000, POLL_MS = 50, WAIT_MS = 300000, RECONNECTS_MAX = 3 };
 enum { RESTART_WAIT_MS = 30000 }; /* for a replica to replace a primary that has restarted */
 
-/* ---- Finding the primary */
-
-struct kw_import *kw_import_find_source(struct kw_import_job *job, const char *address) {
-    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        if (strcmp(import->address, address) == 0) return import;
-    }
-    return NULL;
-}
-
-/* Each call queries another node, because any of them may be down or outdated. */
-static void refresh_topology(struct kw_import_job *job) {
-    char error[KW_CLI_LINK_ERROR_SIZE];
-    const char *address = job->topology->nodes[job->queries++ % job->topology->node_count].addr;
-    struct kw_topology *fresh = kw_cli_topology_fetch(&job->options->source_login, address, TIMEOUT_MS, true, error);
-    bool is_usable = fresh != NULL && fresh->owned_slots == KW_SLOT_COUNT;
-    kw_topology_unref(is_usable ? job->topology : fresh);
-    if (is_usable) job->topology = fresh;
-}
-
-/* Returns the primary of the source's shard until the next call, or NULL if the other sources have all its slots. */
-static const struct kw_topo_node *find_primary(struct kw_import *import) {
-    struct kw_import_job *job = import->job;
-    const struct kw_topo_node *found = NULL;
-    refresh_topology(job);
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        const struct kw_topo_node *owner = &job->topology->nodes[job->topology->owner[slot]];
-        if (strcmp(owner->addr, import->address) == 0) return owner;
-        if (&job->sources[job->owners[slot]] == import && kw_import_find_source(job, owner->addr) == NULL)
-            found = owner;
-    }
-    return found;
-}
-
-bool kw_import_is_replaced(struct kw_import_job *job, const char *address) {
-    struct kw_import *import = job->topology != NULL ? kw_import_find_source(job, address) : NULL;
-    const struct kw_topo_node *primary = import != NULL ? find_primary(import) : NULL;
-    return primary != NULL && strcmp(primary->addr, address) != 0;
-}
+/* ---- Waiting for the primary */
 
 static bool is_serving(const char *info) {
     return kw_redis_info_is(info, "role", "master") && kw_redis_info_is(info, "loading", "0") &&
@@ -68,7 +30,7 @@ static redisReply *await_primary(struct kw_import *import, bool *has_restarted) 
     struct kw_import_job *job = import->job;
     char error[KW_CLI_LINK_ERROR_SIZE];
     for (uint64_t begun_ms = kw_clock_ms(); kw_clock_ms() - begun_ms < WAIT_MS; kw_process_pause_ms(POLL_MS)) {
-        const struct kw_topo_node *node = find_primary(import);
+        const struct kw_topo_node *node = kw_import_find_primary(import);
         if (node == NULL || kw_cli_screen_interrupted()) break;
         redisReply *reply = kw_cli_link_ask(&job->options->source_login, node->addr, TIMEOUT_MS, "INFO", error);
         const char *info = kw_redis_string(reply);

@@ -53,29 +53,10 @@ static unsigned find_empty(struct kw_import_job *job, unsigned databases) {
     return empty;
 }
 
-/* With --switch, the operator states that the applications still use the source. */
-static bool is_target_protected(const struct kw_import_job *job) {
-    bool trusts_source = job->options->may_recopy || job->options->overwrites ||
-                         (job->request.action == KW_IMPORT_SWITCH && !job->source_replaced);
-    return job->protects_target && !trusts_source;
-}
-
-bool kw_import_may_write(struct kw_import_job *job) {
-    job->shares_target = job->shares_target && is_target_protected(job);
-    if (!job->shares_target) return true;
-    kw_import_start_again(job, "a write was skipped"); /* in case a failover clears the error */
-    return kw_import_fail(
-        job,
-        "Cannot resume the %s: %s may have received other writes since the previous run, including to "
-        "another database or from a slot or family move. Nothing was copied, because that could replace "
-        "newer data. If no application has written to the copy, add --overwrite to continue.",
-        job->options->noun, job->options->target);
-}
-
 /* A key can move between sources while changes are being missed, so all of them start again. */
 static void restart_if_needed(struct kw_import_job *job) {
     if (!job->needs_rescan || kw_import_failed(job)) return;
-    if (is_target_protected(job) && find_empty(job, job->claimed) != job->claimed) {
+    if (kw_import_is_protected(job) && find_empty(job, job->claimed) != job->claimed) {
         kw_import_fail(
             job,
             "The %s must copy all keys again, because %s. It stopped instead, because a new copy would replace all "
@@ -174,7 +155,7 @@ static void check_target(struct kw_import_job *job) {
     kw_import_update_filled(job);
     unsigned empty = find_empty(job, job->claimed);
     job->shares_target = job->final_writes != KW_IMPORT_UNKNOWN && job->writes != job->final_writes &&
-                         empty != job->claimed && is_target_protected(job);
+                         empty != job->claimed && kw_import_is_protected(job);
     empty &= job->filled;
     if (empty != 0)
         kw_import_start_again(job, "database %d on %s is empty", __builtin_ctz(empty), job->options->target);

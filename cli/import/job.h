@@ -317,8 +317,6 @@ bool kw_import_check_options(const struct kw_import_options *options, struct kw_
 
 /* Copies and shows progress until the job cuts over, fails, is interrupted, or is complete with `no_follow`. */
 void kw_import_job_run(struct kw_import_job *job);
-/* Call it before each write to the target. Returns false after failing the job if that could replace newer data. */
-bool kw_import_may_write(struct kw_import_job *job);
 /* Waits until every primary of the target responds. Returns false after failing the job. */
 bool kw_import_job_await_target(struct kw_import_job *job);
 /* Instead of running the job, passes the keys of each phase up to `last` to `inspect`. False after failing it. */
@@ -399,6 +397,10 @@ void kw_import_learn_queues(struct kw_import_job *job);
 void kw_import_renew_queues(struct kw_import_job *job);
 
 /* ---- Connections (connections.c) */
+
+struct kw_import *kw_import_find_source(struct kw_import_job *job, const char *address); /* or NULL */
+/* Returns the primary of the source's shard until the next call, or NULL if the other sources have all its slots. */
+const struct kw_topo_node *kw_import_find_primary(struct kw_import *import);
 
 /* Sets the job's `error`, unless it has one. Returns false. */
 bool kw_import_fail(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
@@ -516,9 +518,6 @@ bool kw_import_is_in_sync(struct kw_import *import);
 
 /* ---- Failovers of a source cluster (failover.c) */
 
-struct kw_import *kw_import_find_source(struct kw_import_job *job, const char *address); /* or NULL */
-/* Returns true if `address` is a source, and one node reports that its shard has another primary. */
-bool kw_import_is_replaced(struct kw_import_job *job, const char *address);
 /* If the job has failed and lost a source, waits for that shard's primary and clears the error. */
 void kw_import_follow_failover(struct kw_import_job *job);
 
@@ -560,6 +559,10 @@ void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys,
 
 /* ---- The target (write_to_target.c) */
 
+/* Returns true if the target may have newer data, and the operator has not allowed replacing it. */
+bool kw_import_is_protected(const struct kw_import_job *job);
+/* Call it before each write to the target. Returns false after failing the job if that could replace newer data. */
+bool kw_import_may_write(struct kw_import_job *job);
 /* Queues one command in RESP for the key's copy. It may flush, unless another write must follow this `kind`. */
 void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len);
 /* Waits for the replies to all writes. Call it before sending anything else on one of the job's `targets`. */

@@ -37,6 +37,25 @@ static bool skips_offline(const struct kw_import_job *job) {
 
 /* ---- Writes */
 
+/* With --switch, the operator states that the applications still use the source. */
+bool kw_import_is_protected(const struct kw_import_job *job) {
+    bool trusts_source = job->options->may_recopy || job->options->overwrites ||
+                         (job->request.action == KW_IMPORT_SWITCH && !job->source_replaced);
+    return job->protects_target && !trusts_source;
+}
+
+bool kw_import_may_write(struct kw_import_job *job) {
+    job->shares_target = job->shares_target && kw_import_is_protected(job);
+    if (!job->shares_target) return true;
+    kw_import_start_again(job, "a write was skipped"); /* in case a failover clears the error */
+    return kw_import_fail(
+        job,
+        "Cannot resume the %s: %s may have received other writes since the previous run, including to "
+        "another database or from a slot or family move. Nothing was copied, because that could replace "
+        "newer data. If no application has written to the copy, add --overwrite to continue.",
+        job->options->noun, job->options->target);
+}
+
 void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len) {
     struct kw_import_pipeline *pipeline = &key->source->job->pipeline;
     KW_ASSERT(pipeline->count < KW_IMPORT_PIPELINE && len > 0);
