@@ -92,14 +92,17 @@ static struct monitor *next_monitor(const struct kw_prober *prober, const struct
 
 /* ---- health */
 
+static uint64_t silent_ms(const struct monitor *monitor, uint64_t now) {
+    return now - (monitor->last_reply_ms ? monitor->last_reply_ms : monitor->started_ms);
+}
+
 static enum kw_health health_of(const struct monitor *monitor, uint64_t now) {
     uint64_t down_after = (uint64_t)*monitor->owner->options.down_after_ms;
     if (monitor->refused || monitor->displaced) return KW_HEALTH_GONE;
     if (monitor->restarted_ms && now - monitor->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
     if (monitor->rejected && now - monitor->last_reply_ms < REJECTED_MS) return KW_HEALTH_UP;
-    if (!monitor->last_reply_ms)
-        return now - monitor->started_ms >= down_after ? KW_HEALTH_UNRESPONSIVE : KW_HEALTH_UNKNOWN;
-    return now - monitor->last_reply_ms >= down_after ? KW_HEALTH_UNRESPONSIVE : KW_HEALTH_UP;
+    if (silent_ms(monitor, now) >= down_after) return KW_HEALTH_UNRESPONSIVE;
+    return monitor->last_reply_ms ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
 }
 
 static void close_host_connection(struct monitor *monitor) {
@@ -133,10 +136,9 @@ static void keep_link_socket(struct monitor *monitor) {
 
 static void update_health(struct monitor *monitor) {
     uint64_t now = kw_clock_ms();
-    uint64_t silent_ms = now - (monitor->last_reply_ms ? monitor->last_reply_ms : monitor->started_ms);
     enum kw_health health = health_of(monitor, now);
-    bool busy = health == KW_HEALTH_UNRESPONSIVE && silent_ms < (uint64_t)*monitor->owner->options.busy_timeout_ms &&
-                host_responds(monitor);
+    bool busy = health == KW_HEALTH_UNRESPONSIVE &&
+                silent_ms(monitor, now) < (uint64_t)*monitor->owner->options.busy_timeout_ms && host_responds(monitor);
     if (health == monitor->probe.health && busy == monitor->probe.busy) return;
     monitor->probe.health = health;
     monitor->probe.busy = busy;
@@ -391,7 +393,9 @@ static void tick_monitor(struct monitor *monitor, uint64_t now) {
     bool known =
         monitor->rejected || monitor->probe.health == KW_HEALTH_UNRESPONSIVE || monitor->probe.health == KW_HEALTH_GONE;
     if (late) keep_link_socket(monitor);
-    if (late && now - monitor->dialed_ms >= (known ? DIAL_PAUSE_MS : TICK_MS)) dial_node(monitor);
+    /* Back off, because an overloaded node has to accept every probe, and logs each one if it uses TLS. */
+    uint64_t pause_ms = known ? DIAL_PAUSE_MS : MIN(silent_ms(monitor, now) / 3, DIAL_PAUSE_MS);
+    if (late && now - monitor->dialed_ms >= pause_ms) dial_node(monitor);
     update_health(monitor);
 }
 

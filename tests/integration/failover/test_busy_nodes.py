@@ -81,6 +81,17 @@ class BusyNodes(harness.ProxyTest):
         self.assertEqual(self.primary("ROLE")[0], b"master")
         self.assertNotIn("is unresponsive", self.meta.leader().log())
 
+    @pytest.mark.core
+    def test_slow_primary_gets_few_connect_probes(self):
+        self.configure("down-after", 5000)
+        connections = lambda: int(self.primary.info("stats")["total_connections_received"])
+        before = connections()
+        self.primary.freeze()
+        self.wait_logged("is busy")
+        self.primary.thaw()
+        self.assertEqual(self.c("INCR", "counter"), 1)
+        self.assertLess(connections() - before, 40)
+
     def test_primary_with_a_full_backlog_is_busy(self):
         backlog = int(self.primary("CONFIG", "GET", "tcp-backlog")[1])
         self.primary.freeze()
