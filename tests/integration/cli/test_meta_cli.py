@@ -508,10 +508,14 @@ class Tools(AttachedTest):
             names = sorted(old("KEYS", "*"))
             self.assertEqual(names, sorted(new("KEYS", "*")))
             self.assertGreater(len(names), 3000)
-            for name in names:
-                owner = self.cluster.owner(harness.slot_of(name))
-                self.assertEqual(old("PEXPIRETIME", name), new("PEXPIRETIME", name), name)
-                self.assertEqual(old("DEBUG", "DIGEST-VALUE", name), owner("DEBUG", "DIGEST-VALUE", name), name)
+            expiries, digests = [("PEXPIRETIME", name) for name in names], {}
+            self.assertEqual(dict(zip(names, old.pipeline(expiries))), dict(zip(names, new.pipeline(expiries))))
+            for node in self.cluster.live_nodes():
+                with node.client() as c:
+                    own = c.ok("KEYS", "*") if c.ok("ROLE")[0] == b"master" else []
+                    digests.update(zip(own, c.pipeline([("DEBUG", "DIGEST-VALUE", name) for name in own])))
+            for name, digest in zip(names, old.ok("DEBUG", "DIGEST-VALUE", *names)):
+                self.assertEqual([digest], digests.get(name), name)
             self.assertEqual(old("XINFO", "GROUPS", "stream"), new("XINFO", "GROUPS", "stream"))
         self.assertExit(self.cli(*args, meta=False), FAILED, "because it is not empty")
         self.assertExit(self.cli("import", self.first.url, meta=False), FAILED, "keyway-cli attach")
