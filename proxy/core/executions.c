@@ -28,7 +28,7 @@ enum { SENDERS = 512, PROBES = 8, EXECUTIONS = 2048, NAME_SIZE = KW_SCRIPT_TITLE
 enum { WINDOW_S = 60, SLOW_SCRIPT_US = 100 * 1000, QUEUED_COMMANDS_MAX = 16, SMALL_BYTES = 16 * 1024 };
 /* A command is worth a warning if it has run this often, and for this share, of the last few seconds. Two calls are
  * enough if they took half of that time. */
-enum { WARNING_S = 15, WARNING_CALLS = 3, WARNING_PERCENT = 10 };
+enum { WARNING_S = 15, WARNING_CALLS = 3, WARNING_PERCENT = 10, LONG_CALL_US = 2000 * 1000 };
 
 struct origin {
     uint64_t operation;           /* a hash of the script, or else of the command's name */
@@ -425,24 +425,31 @@ void kw_executions_print(struct kw_executions *all, size_t limit, int resp, stru
     kw_free(totals);
 }
 
-unsigned kw_executions_warning(struct kw_executions *all, struct kw_str *out) {
+static unsigned warn(struct kw_executions *all, unsigned window_s, uint64_t min_mean_us, struct kw_str *out) {
     size_t count;
     unsigned priority = 0;
     uv_mutex_lock(&all->lock);
-    struct total *totals = rank(all, WARNING_S, &count);
+    struct total *totals = rank(all, window_s, &count);
     for (const struct total *total = totals; total < totals + count && !priority; total++) {
-        unsigned percent = (unsigned)(total->us / 10000 / WARNING_S);
+        unsigned percent = (unsigned)(total->us / 10000 / window_s);
         if (total->calls < (percent < 50 ? WARNING_CALLS : 2) || percent < WARNING_PERCENT) continue;
+        if (total->us / total->calls < min_mean_us) continue;
         kw_str_printf(out, "A slow command keeps blocking node %s: ", total->example->node);
         describe(&total->example->origin, out);
         kw_str_printf(
             out,
-            " ran %llu times in the last %ds, for %llums on average. All other commands on that node wait for it. "
+            " ran %llu times in the last %us, for %llums on average. All other commands on that node wait for it. "
             "Do less work per call. Run `keyway-cli top` for the full ranking.",
-            (unsigned long long)total->calls, WARNING_S, (unsigned long long)(total->us / total->calls / 1000));
+            (unsigned long long)total->calls, window_s, (unsigned long long)(total->us / total->calls / 1000));
         priority = total->example->origin.user[0] ? 2 * percent : percent; /* prefer the proxy that knows the sender */
     }
     uv_mutex_unlock(&all->lock);
     kw_free(totals);
     return priority;
+}
+
+/* Calls of several seconds are too long to repeat within the short window. */
+unsigned kw_executions_warning(struct kw_executions *all, struct kw_str *out) {
+    unsigned priority = warn(all, WARNING_S, 0, out);
+    return priority ? priority : warn(all, WINDOW_S, LONG_CALL_US, out);
 }

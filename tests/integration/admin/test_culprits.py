@@ -101,11 +101,19 @@ class Tools(Deployment):
 
         blocked = {row["id"] for row in wait_until(waits)}
         entries = c.ok("SLOWLOG", "GET", -1)
+        blocked &= {row["id"] for row in waits()}  # On a busy host, the node's next log entries may include a victim.
         self.assertFalse(blocked & {entry[0] for entry in entries})
         self.assertIn(VALUE.encode(), [entry[3][-1] for entry in entries])
         self.assertNotIn(scripts[1]["sha1"], self.proxy.log())
         c.ok("CONFIG", "RESETSTAT")
         wait_until(lambda: named not in self.cli("status"), 60, "the warning to end")
+
+    def test_long_script_is_named_although_it_runs_rarely(self):
+        c, admin = self.billing(), self.client()
+        admin.ok("CONFIG", "RESETSTAT")
+        self.addCleanup(admin.ok, "CONFIG", "RESETSTAT")
+        with self.repeating(8, lambda: c.ok("EVAL", REPORT.replace("0.5", "2.2"), 1, self.key("rare"))):
+            wait_until(lambda: b"'report' on rare:*" in admin.ok("KEYWAY", "CULPRITS", "WARNING"), 60, "the warning")
 
     def test_slow_script_of_a_proxy_without_the_service(self):
         proxy = self.start_proxy({"requirepass": SECRET})
