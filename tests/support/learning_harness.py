@@ -78,4 +78,12 @@ class LearningTest(CliTest):
             self.assertEqual(states(), expected, self.advice())
 
     def stored(self, pattern):
-        return [sorted(node("KEYS", pattern)) for node in self.nodes]
+        """A node rejects a direct client's KEYS while a transaction is releasing its locks."""
+
+        def read():
+            try:
+                return [sorted(node("KEYS", pattern)) for node in self.nodes]
+            except harness.ReplyError as error:
+                self.assertRegex(str(error), "^LOCKED ")
+
+        return wait_until(read, what="the locks to be released")
