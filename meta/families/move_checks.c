@@ -36,6 +36,10 @@ static bool check_nodes(struct kw_family_mover *mover, const struct kw_map *map)
                                    "docs/deploy/module.md)",
                                    node->host, node->port);
         }
+        /* The change would stall or pause the keys in vain, because it needs this replica's confirmation. */
+        if (node->owed_offset && mover->step == KW_MOVER_CONNECTING && kw_mover_pause_limit_ms(mover))
+            return kw_mover_reject(mover, KW_FAMILY_BUSY, "replica %s:%u lags behind its primary", node->host,
+                                   node->port);
         for (unsigned i = 0; i < map->node_count && !is_protected; i++)
             is_protected = map->nodes[i].primary_index == node->primary_index && map->nodes[i].sync == KW_SYNC_IN;
         if (!is_protected && is_up)
