@@ -52,7 +52,7 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
     } else if (!input->source_up || !input->target_up) {
         wait_for(next, RETRY_MS, "a primary is unreachable");
     } else if (input->hold && input->op->reason != KW_MIGRATION_REQUESTED) {
-        finish(next, "a shard is waiting for its former primary");
+        finish(next, "a shard is waiting for a replica or its former primary");
     } else if (input->hold) {
         wait_for(next, RETRY_MS, input->hold);
     } else if (input->target_lacks_module) {

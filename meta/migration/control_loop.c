@@ -290,6 +290,19 @@ const char *kw_migration_find_hold(char out[KW_MIGRATION_HOLD_SIZE], const struc
     return out;
 }
 
+/* Returns true if a window would wait for a replica that hangs, but does not count as down yet. */
+static bool has_hung_replica(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int primary = kw_map_find(map, peer->id);
+    if (primary < 0 || (peer == &mig->from && !kw_migration_is_valkey(mig, peer))) return false;
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        if (node->primary || node->primary_index != primary || node->failed) continue;
+        const struct kw_probe *probe = kw_failover_probe(mig->options.failover, node->id);
+        if (probe && probe->busy) return true;
+    }
+    return false;
+}
+
 /* A restore sends each key to the primary that owned its slot at the start. */
 static bool may_start_automatic(const struct kw_migration *mig) {
     bool is_restoring = kw_meta_state_version(kw_migration_state(mig), KW_META_FAMILIES, KW_RESTORE_KEY) != 0;
@@ -341,6 +354,10 @@ static void evaluate(uv_timer_t *timer) {
         .pause_ms = kw_pace_wait_ms(&mig->pace, kw_clock_us()),
         .progress = mig->progress,
     };
+    /* Clients do not notice a wait between windows. */
+    if (!world.hold && op->step == KW_MIGRATION_READY &&
+        (has_hung_replica(mig, &mig->from) || has_hung_replica(mig, &mig->to)))
+        world.hold = KW_MIGRATION_REPLICA_REASON;
     kw_migration_plan(&next, &world);
     kw_migrator_admit(mig, &next);
     execute_step(mig, &next);

@@ -56,11 +56,11 @@ static bool may_move(const struct kw_affinity_table *affinity, const struct kw_m
     return count < owned && guests + count <= KW_AFFINITY_GUESTS_MAX;
 }
 
-/* Nobody has asked for these migrations, so they wait while a replica would keep their window open. */
+/* An automatic migration must not remove a replica from the in-sync set, or leave keys with fewer copies. */
 static bool has_lagging_replica(const struct kw_map *map, int from, int to) {
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
-        if (node->primary || node->failed || (node->primary_index != from && node->primary_index != to)) continue;
-        if (node->sync != KW_SYNC_IN || node->owed_offset) return true;
+        if (node->primary || (node->primary_index != from && node->primary_index != to)) continue;
+        if (node->failed || node->sync != KW_SYNC_IN || node->owed_offset) return true;
     }
     return false;
 }

@@ -391,6 +391,25 @@ long long kw_migration_count_replicas(const struct kw_migration *mig, const stru
     return count;
 }
 
+/* Returns true if the shard has replicas, and all of them are down and outside the in-sync set. */
+static bool has_lost_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    const struct kw_map *map = kw_migration_map(mig);
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        if (!is_replica_of(map, i, peer)) continue;
+        const struct kw_probe *probe = kw_failover_probe(mig->options.failover, node->id);
+        bool is_silent = probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
+        if (node->sync != KW_SYNC_OUT || !is_silent || (probe->busy && !node->failed)) return false;
+    }
+    return kw_migration_count_replicas(mig, peer, false) > 0;
+}
+
+/* Valkey's SETSLOT fails until every connected replica confirms it, and a dead one stays until 'repl-timeout'. */
+static void disconnect_lost_replicas(struct kw_migration *mig, struct kw_migration_peer *peer) {
+    if (mig->stall.first_ms && kw_migration_is_valkey(mig, peer) && has_lost_replicas(mig, peer))
+        kw_migration_command(mig, peer, kw_migration_ignore_error, "CLIENT KILL TYPE replica");
+}
+
 /* On the target, replicas outside the set count too, because the migrated keys would be the first to be lost. */
 static long long wanted_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     if (peer == &mig->from) return 0;
@@ -427,10 +446,11 @@ static void query_members(struct kw_migration *mig, struct kw_migration_peer *pe
 /*
  * Returns true if the next batch waits for a replica outside the in-sync set. Clients wait for a locked batch, so that
  * needs only the set. Their transactions and scripts also wait for an open window, so a replica that lags for longer
- * than a busy node may counts as down.
+ * than a busy node may counts as down, and an automatic migration does not wait at all.
  */
 static bool awaits_laggard(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
-    return peer->lagging_ms && mig->progress.batch == KW_BATCH_NONE &&
+    return peer->lagging_ms && mig->progress.batch == KW_BATCH_NONE && mig->op.reason == KW_MIGRATION_REQUESTED &&
+           !has_lost_replicas(mig, peer) &&
            kw_clock_ms() - peer->lagging_ms < (uint64_t)mig->options.settings->busy_timeout_ms;
 }
 
@@ -576,6 +596,8 @@ void kw_migration_run_step(struct kw_migration *mig) {
     kw_control_link_cork(mig->from.link, true);
     kw_control_link_cork(mig->to.link, true);
     enum kw_migration_action action = mig->step.action;
+    if (action == KW_MIGRATION_BEGIN || action == KW_MIGRATION_NOTIFY) disconnect_lost_replicas(mig, &mig->from);
+    if (action == KW_MIGRATION_BEGIN || action == KW_MIGRATION_TAKE) disconnect_lost_replicas(mig, &mig->to);
     mig->parts.is_active = mig->progress.copy != KW_COPY_NONE &&
                            (action == KW_MIGRATION_COPY || action == KW_MIGRATION_LOCK || action == KW_MIGRATION_SEND);
     switch (mig->parts.is_active ? KW_MIGRATION_COPY : action) {

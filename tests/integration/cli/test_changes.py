@@ -54,7 +54,8 @@ class Changes(AttachedTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.meta_directives = {**LONG_TIMEOUTS, "busy-timeout": 600000, "move-together-for": 3600, "metrics-port": harness.free_port()}
+        timeouts = {**LONG_TIMEOUTS, "down-after": 60000, "busy-timeout": 600000}
+        cls.meta_directives = {**timeouts, "move-together-for": 3600, "metrics-port": harness.free_port()}
         super().setUpClass()
         cls.meta.wait_in_sync()
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET})

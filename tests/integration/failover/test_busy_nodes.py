@@ -12,6 +12,7 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
+from migration_harness import forbid_atomic_migration
 
 
 class BusyNodes(harness.ProxyTest):
@@ -239,14 +240,60 @@ class BusyNodes(harness.ProxyTest):
         self.assertEqual(replies, list(range(1, len(replies) + 1)))
 
     def test_transactions_outlast_a_migration_to_a_shard_whose_replica_hangs(self):
+        forbid_atomic_migration(self.cluster)  # it blocks no client, so it waits for as long as the replica is connected
         self.configure("busy-timeout", 3000)
         (key,) = (key for key in (self.cluster.key(0), self.cluster.key(1)) if self.cluster.owner(harness.slot_of(key)) is not self.primary)
         self.c.ok("SET", key, 0)
         self.replica.freeze()
         self.meta.leader().keyway("RESHARD", "SLOTS", harness.slot_of(key), "FROM", self.cluster.owner(harness.slot_of(key)).id, "TO", self.primary.id)
-        self.wait_logged("no replica with the latest keys")
+        self.wait_logged("Removing replica")
         self.assertEqual(self.transfer(), [1, 2])
         self.wait_logged("Finished after migrating 1 of 1 slot")
+
+    def stall_replica(self):
+        """Freezes the replica, which stays in the in-sync set. Returns a slot of the other shard that has a key."""
+        self.configure("busy-timeout", 600000)
+        forbid_atomic_migration(self.cluster)
+        (key,) = (key for key in (self.cluster.key(0), self.cluster.key(1)) if self.cluster.owner(harness.slot_of(key)) is not self.primary)
+        self.c.ok("SET", key, 0)
+        self.replica.freeze()
+        self.wait_logged("%s is unreachable" % self.replica.addr)
+        self.outlast_lease()
+        return harness.slot_of(key)
+
+    def mark_replica_as_failed(self):
+        for node in self.cluster.nodes:
+            if node is not self.replica:
+                node("CONFIG", "SET", "cluster-node-timeout", 5000)
+        self.wait_logged("%s is marked as failed" % self.replica.addr)
+
+    def test_slots_of_transactions_are_not_colocated_while_a_replica_is_down(self):
+        slot = self.stall_replica()
+        self.meta.leader().keyway("TOGETHER", slot, harness.slot_of("counter"))
+        self.mark_replica_as_failed()
+        self.outlast_lease()
+        self.assertNotIn("Colocating", self.meta.leader().log())
+        self.assertTrue(self.meta.in_sync()[self.replica.id])
+        self.replica.thaw()
+        self.wait_logged("Finished after migrating 1 of 1 slot")
+
+    def test_migration_blocks_no_transactions_for_a_replica_that_has_stalled(self):
+        slot = self.stall_replica()
+        self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", self.cluster.owner(slot).id, "TO", self.primary.id)
+        self.wait_logged("Removing replica")
+        self.outlast_lease()
+        self.assertEqual(self.transfer(), [1, 2])
+        self.mark_replica_as_failed()
+        self.wait_logged("Finished after migrating 1 of 1 slot")
+        self.assertEqual(self.transfer(), [3, 4])
+
+    def test_family_move_does_not_start_with_a_stalled_replica(self):
+        self.configure("busy-timeout", 600000)
+        self.c.ok("SET", "cart:1:items", 1)
+        self.replica.freeze()
+        self.outlast_lease()
+        self.assertIn("lags behind its primary", str(self.c("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*")))
+        self.assertTrue(self.meta.in_sync()[self.replica.id])
 
     def test_restarted_primary_does_not_wait_for_a_silent_replica(self):
         self.c.ok("INCR", "counter")
