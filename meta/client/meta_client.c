@@ -602,6 +602,13 @@ struct kw_meta_call *kw_leader_send(struct kw_meta_client *client, const struct 
     return add_call(client, &call);
 }
 
+void kw_leader_limit_calls(struct kw_meta_client *client, unsigned timeout_ms) {
+    uint64_t due_ms = kw_clock_ms() + timeout_ms;
+    for (struct kw_meta_call *call = TAILQ_FIRST(&client->order); call; call = TAILQ_NEXT(call, entry))
+        call->due_ms = earlier(call->due_ms, due_ms);
+    arm_timer(client, due_ms);
+}
+
 bool kw_leader_is_canceling(const struct kw_meta_client *client) {
     return client->canceled > 0;
 }

@@ -123,6 +123,8 @@ struct kw_meta_call *kw_leader_send(struct kw_meta_client *client, const struct 
 
 /* Cancels a call. Stops its wait, and releases the lock if it was granted concurrently. */
 void kw_leader_cancel(struct kw_meta_client *client, struct kw_meta_call *call);
+/* Makes the pending calls time out within `timeout_ms`. */
+void kw_leader_limit_calls(struct kw_meta_client *client, unsigned timeout_ms);
 /* Returns true until the service has acknowledged every cancellation. */
 bool kw_leader_is_canceling(const struct kw_meta_client *client);
 

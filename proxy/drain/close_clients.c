@@ -13,6 +13,7 @@
 
 #include "base/alloc.h"
 #include "base/log.h"
+#include "meta/client/meta_client.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -21,6 +22,7 @@
 #include "proxy/session/session.h"
 #include "proxy/txn/scheduler.h"
 
+enum { LAST_CALLS_MS = 1000 }; /* for metadata requests after the deadline; a family change can take an hour */
 enum { LINGER_US = 300 * 1000, BORROWED_US = 500 * 1000 };
 
 struct kw_worker_drain {
@@ -157,6 +159,7 @@ bool kw_drain_step(struct kw_worker *worker) {
         return false;
     }
     if (timed_out) kw_txn_scheduler_abandon(worker);
+    if (timed_out && worker->leader) kw_leader_limit_calls(worker->leader, LAST_CALLS_MS);
     /* Asynchronous requests (visits, jobs) complete soon, and need this worker until then. */
     if (worker->async_count || kw_txn_scheduler_is_busy(worker)) return false;
     if (timed_out) log_lost_work(worker);

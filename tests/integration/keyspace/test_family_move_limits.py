@@ -160,6 +160,20 @@ class Copies(LimitsTest):
         self.assertEqual((change.finish(), self.c("MGET", "app:1:a", "app:2:a")), (b"OK", [b"tagged", b"plain"]))
 
 
+class Shutdown(MovesTest):
+    @pytest.mark.core
+    def test_a_pending_change_does_not_keep_its_proxy_running(self):
+        proxy, leader = self.start_proxy({**self.directives, "shutdown-timeout": 1}), self.meta.leader()
+        wait_until(lambda: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "the metadata service")
+        with proxy.client() as c:
+            leader.stop()
+            self.addCleanup(leader.cont)
+            c.send(harness.encode("PING") + harness.encode(*SET))
+            self.assertEqual(c.read(), b"PONG")
+            proxy.stop()
+        self.assertRegex(proxy.log(), r"(?s)timed out with 1 unanswered request.*Shutdown complete")
+
+
 class Pauses(LimitsTest):
     def test_writes_that_cannot_be_followed_need_a_longer_limit(self):
         def pop(c):
