@@ -160,32 +160,40 @@ static bool check_files(struct kw_archive *archive, bool records) {
 
 /* ---- Contents */
 
+enum { SEGMENT_BYTES = 4 * 1024 * 1024 };
+
 static bool belongs_in_restore(const struct kw_rdb_entry *entry, const struct kw_slot_set *slots) {
     const struct kw_str *key = &entry->name;
     return entry->type == NULL || (!kw_namespace_is_internal(key->data, key->len) &&
                                    kw_slot_set_has(slots, kw_slot_of_key(key->data, key->len)));
 }
 
-bool kw_archive_read(const struct kw_archive *archive, const char *step, bool (*visit)(void *ctx, struct kw_rdb *rdb),
-                     void *ctx) {
-    KW_ASSERT(archive->dir_fd >= 0);
-    struct kw_progress progress = {.step = step};
-    uint64_t done_bytes = 0, total_bytes = total_of(archive, "bytes");
+bool kw_archive_has_more(const struct kw_archive *archive, const struct kw_archive_cursor *cursor) {
+    return cursor->shard < shard_count(archive);
+}
+
+bool kw_archive_read(const struct kw_archive *archive, struct kw_archive_cursor *cursor,
+                     bool (*visit)(void *ctx, struct kw_rdb *rdb), void *ctx) {
+    KW_ASSERT(archive->dir_fd >= 0 && kw_archive_has_more(archive, cursor));
+    uint64_t total_bytes = total_of(archive, "bytes"), end = cursor->offset + SEGMENT_BYTES;
+    struct kw_slot_set slots = slots_of(shard_at(archive, cursor->shard));
+    struct kw_archive_name name = kw_archive_shard_file(cursor->shard);
+    struct kw_rdb rdb;
     bool good = true;
-    for (size_t i = 0; good && i < shard_count(archive); i++) {
-        struct kw_slot_set slots = slots_of(shard_at(archive, i));
-        struct kw_archive_name name = kw_archive_shard_file(i);
-        struct kw_rdb rdb;
-        kw_rdb_open(&rdb, archive->dir_fd, name.text);
-        while (good && kw_rdb_next(&rdb)) {
-            good = !belongs_in_restore(&rdb.entry, &slots) || visit(ctx, &rdb);
-            kw_progress_update(&progress, done_bytes + rdb.offset, total_bytes);
-        }
-        if (rdb.error[0] != '\0') kw_report_error("Cannot read '%s/%s': %s.", archive->path, name.text, rdb.error);
-        good = good && rdb.error[0] == '\0';
-        done_bytes += rdb.size;
-        kw_rdb_close(&rdb);
+    kw_rdb_open(&rdb, archive->dir_fd, name.text);
+    if (cursor->offset > 0) rdb.next_entry_at = cursor->offset;
+    while (good && cursor->offset < end && kw_rdb_next(&rdb)) {
+        good = !belongs_in_restore(&rdb.entry, &slots) || visit(ctx, &rdb);
+        cursor->offset = rdb.next_entry_at;
+        kw_progress_update(&cursor->progress, cursor->earlier_bytes + cursor->offset, total_bytes);
     }
+    if (rdb.error[0] != '\0') good = kw_report_error("Cannot read '%s/%s': %s.", archive->path, name.text, rdb.error);
+    if (cursor->offset < end) { /* the file has ended */
+        cursor->shard++;
+        cursor->offset = 0;
+        cursor->earlier_bytes += rdb.size;
+    }
+    kw_rdb_close(&rdb);
     return good;
 }
 
@@ -203,7 +211,11 @@ static bool count_entry(void *ctx, struct kw_rdb *rdb) {
 static bool read_contents(struct kw_archive *archive) {
     archive->contents = (struct kw_archive_contents){.bytes = total_of(archive, "bytes"),
                                                      .memory_bytes = total_of(archive, "memory_bytes")};
-    return kw_archive_read(archive, "Checking the contents", count_entry, &archive->contents);
+    struct kw_archive_cursor cursor = {.progress.step = "Checking the contents"};
+    while (kw_archive_has_more(archive, &cursor)) {
+        if (!kw_archive_read(archive, &cursor, count_entry, &archive->contents)) return false;
+    }
+    return true;
 }
 
 json_t *kw_archive_summary(const struct kw_archive *archive) {

@@ -56,6 +56,18 @@ void kw_archive_add_shard(struct kw_archive *archive, const char *address, const
 /* Reads the files back, records their checksums, and writes the manifest. */
 bool kw_archive_commit(struct kw_archive *archive);
 
+/* ---- Progress */
+
+/* The progress of a long step. Set `step` and leave the rest zero. */
+struct kw_progress {
+    const char *step; /* such as "Downloading" */
+    uint64_t printed_ms;
+    unsigned printed_percent;
+};
+
+/* Prints at most one line per second and per percent, and none in the first second, so short steps stay silent. */
+void kw_progress_update(struct kw_progress *progress, uint64_t done_bytes, uint64_t total_bytes);
+
 /* ---- Reading */
 
 /* Reads and validates the manifest. Returns false after reporting an error. */
@@ -69,27 +81,27 @@ const char *kw_archive_text(const json_t *object, const char *name);
 /* Returns when the backup was taken, in Unix seconds, or 0 if the manifest does not say. */
 uint64_t kw_archive_created_s(const struct kw_archive *archive);
 
+/* A position between two entries. Set `progress.step` and leave the rest zero. A copy reads the same entries again. */
+struct kw_archive_cursor {
+    struct kw_progress progress;
+    size_t shard;
+    uint64_t offset;        /* in that shard's file */
+    uint64_t earlier_bytes; /* of the files before it */
+};
+
+bool kw_archive_has_more(const struct kw_archive *archive, const struct kw_archive_cursor *cursor);
+
 /*
+ * Reads the next segment: a few megabytes of whole entries. A larger key is always the last one in its segment.
+ *
  * Calls `visit` for each function library, and for each key that belongs in a restore: Keyway's internal keys and the
- * remains of a slot migration do not. `visit` returns false to stop after reporting an error. Prints the progress as
- * `step`. Returns false after an error was reported.
+ * remains of a slot migration do not. `visit` returns false to stop after reporting an error. Prints the progress.
+ * Returns false after an error was reported.
  */
-bool kw_archive_read(const struct kw_archive *archive, const char *step, bool (*visit)(void *ctx, struct kw_rdb *rdb),
-                     void *ctx);
+bool kw_archive_read(const struct kw_archive *archive, struct kw_archive_cursor *cursor,
+                     bool (*visit)(void *ctx, struct kw_rdb *rdb), void *ctx);
 
 /* Returns an object that describes a verified backup. */
 json_t *kw_archive_summary(const struct kw_archive *archive);
 /* Returns a static text such as "12 keys from 3 shards, 1.5 MB, taken at 2026-01-31T03:00:00Z". */
 const char *kw_archive_describe(const struct kw_archive *archive);
-
-/* ---- Progress */
-
-/* The progress of a long step. Set `step` and leave the rest zero. */
-struct kw_progress {
-    const char *step; /* such as "Downloading" */
-    uint64_t printed_ms;
-    unsigned printed_percent;
-};
-
-/* Prints at most one line per second and per percent, and none in the first second, so short steps stay silent. */
-void kw_progress_update(struct kw_progress *progress, uint64_t done_bytes, uint64_t total_bytes);

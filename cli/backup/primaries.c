@@ -27,7 +27,10 @@ bool kw_backup_postpone(struct kw_backup_shards *shards, const char *obstacle) {
     return false;
 }
 
+/* A primary without a lease drops its slots, so the server itself can reject a command with CLUSTERDOWN. */
 bool kw_backup_accepts(struct kw_backup_shards *shards, const char *error) {
+    if (kw_starts_with(error, strlen(error), "CLUSTERDOWN "))
+        return kw_backup_postpone(shards, "a primary is not serving its slots");
     if (!kw_module_is_rejection(error)) return true;
     return kw_backup_postpone(shards, kw_module_lacks_lease(error, strlen(error)) ? "a primary has no lease"
                                                                                   : KW_BACKUP_UNFINISHED);

@@ -47,14 +47,14 @@ struct kw_rdb_entry {
 
 struct kw_rdb {
     uint64_t size;
-    uint64_t offset; /* of the next read; the caller may move it within the current value */
+    uint64_t offset;        /* of the next read; the caller may move it within the current value */
+    uint64_t next_entry_at; /* the caller may set it to a value that it had in the same file */
     struct kw_rdb_entry entry;
     char error[160]; /* "" until a read fails */
 
     /* Private. */
     int fd;
     unsigned version;
-    uint64_t next_entry_at;
     unsigned char *buffer; /* owned; the bytes from `buffer_at` on */
     uint64_t buffer_at;
     size_t buffer_len;

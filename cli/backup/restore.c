@@ -4,7 +4,8 @@
  *   1. Verify the files and check the cluster.
  *   2. Record that a restore is in progress, and merge the metadata, which also raises the fencing tokens.
  *   3. Wait until the nodes have the backup's key families.
- *   4. Empty the shards, and send each key to the primary of its slot. A lock or a missing lease restarts this step.
+ *   4. Empty the shards, and send each key to the primary of its slot. A lock or a missing lease repeats the current
+ *      segment of the backup.
  *   5. Check that nothing was lost on the way, and remove the record.
  *
  * After an interruption, the same command starts over. The record lets it replace the partial data.
@@ -192,8 +193,10 @@ struct restore {
     struct destination *destinations; /* owned; one per shard */
     uint16_t owners[KW_SLOT_COUNT];   /* shard index by slot */
     unsigned long long keys, expired_keys, unreachable_keys;
-    struct kw_families *families; /* owned; those of the backup */
-    bool was_interrupted;         /* an earlier restore has not finished */
+    struct kw_archive_cursor cursor; /* the nodes have accepted everything before it */
+    bool repeats_segment;            /* its keys have already been counted */
+    struct kw_families *families;    /* owned; those of the backup */
+    bool was_interrupted;            /* an earlier restore has not finished */
 };
 
 static bool open_target(struct kw_backup_shards *shards, void *ctx) {
@@ -339,11 +342,11 @@ static bool wait_freed(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
     return true;
 }
 
-static bool prepare_shards(struct restore *restore) {
+static bool prepare_shards(struct kw_backup_shards *shards, void *ctx) {
+    struct restore *restore = ctx;
     KW_ASSERT(restore->destinations == NULL);
     KW_ASSERT(!kw_cli_is_dry_run());
-    struct kw_backup_shards *shards = &restore->shards;
-    if (!kw_backup_broadcast(shards, "FLUSHALL ASYNC") || !delete_libraries(shards) ||
+    if (!kw_backup_shards_open(shards) || !kw_backup_broadcast(shards, "FLUSHALL ASYNC") || !delete_libraries(shards) ||
         !kw_backup_retry(shards, wait_freed, NULL))
         return false;
     restore->destinations = kw_calloc(shards->count, sizeof(*restore->destinations));
@@ -376,17 +379,42 @@ static bool load_entry(void *ctx, struct kw_rdb *rdb) {
     const struct kw_rdb_entry *entry = &rdb->entry;
     if (entry->type == NULL) return load_library(restore, &entry->name);
     if (kw_namespace_is_outdated((struct kw_arg){entry->name.data, entry->name.len})) {
-        restore->unreachable_keys++; /* the node would reject it */
+        restore->unreachable_keys += !restore->repeats_segment; /* the node would reject it */
         return true;
     }
     struct destination *to = &restore->destinations[restore->owners[kw_slot_of_key(entry->name.data, entry->name.len)]];
     /* The node's clock decides whether a key has expired. This one is only for the summary. */
     bool expired = entry->expires_ms > 0 && (uint64_t)entry->expires_ms <= kw_clock_wall_us() / 1000;
-    restore->expired_keys += expired;
-    restore->keys += !expired;
-    to->permanent_keys += entry->expires_ms == 0 && !entry->type->has_field_ttls;
-    kw_load_key(rdb, &to->sender);
+    if (!restore->repeats_segment) {
+        restore->expired_keys += expired;
+        restore->keys += !expired;
+        to->permanent_keys += entry->expires_ms == 0 && !entry->type->has_field_ttls;
+    }
+    if (restore->shards.obstacle == NULL) kw_load_key(rdb, &to->sender);
     return !to->sender.failed;
+}
+
+/*
+ * The commands after a rejected one may have run, so the whole segment is repeated, which replaces each of its keys.
+ * The connections stay the same. A node that has restarted or was replaced therefore fails the restore, as it must,
+ * because its shard may have lost earlier segments.
+ */
+static bool load_segment(struct kw_backup_shards *shards, void *ctx) {
+    struct restore *restore = ctx;
+    struct kw_archive_cursor cursor = restore->cursor;
+    bool good = kw_archive_read(&restore->archive, &cursor, load_entry, restore);
+    /* The first round sends the last batches, and the second one waits for their replies. */
+    for (size_t i = 0; good && i < 2 * shards->count; i++) {
+        struct kw_sender *sender = &restore->destinations[i % shards->count].sender;
+        kw_sender_flush(sender);
+        sender->rejected = false;
+        good = !sender->failed;
+    }
+    if (!good) shards->obstacle = NULL;
+    restore->repeats_segment = shards->obstacle != NULL;
+    if (!good || restore->repeats_segment) return false;
+    restore->cursor = cursor;
+    return true;
 }
 
 static bool finish_loading(struct restore *restore) {
@@ -400,12 +428,19 @@ static bool finish_loading(struct restore *restore) {
     return true;
 }
 
+/* A primary without a lease rejects DBSIZE. It may have dropped its slots, and may or may not get them back. */
+static bool have_leases(struct kw_backup_shards *shards) {
+    shards->obstacle = NULL;
+    return kw_backup_ask(shards, "DBSIZE");
+}
+
 /* A node can accept a key and lose it again, through eviction, a failover or a client. */
-static bool check_loaded(struct restore *restore) {
-    struct kw_backup_shards *shards = &restore->shards;
+static bool check_loaded(struct kw_backup_shards *shards, void *ctx) {
+    const struct restore *restore = ctx;
+    if (!have_leases(shards)) return false;
     if (!kw_backup_shards_are_unchanged(shards)) {
-        if (shards->obstacle != NULL) kw_report_error("A slot migration or failover started during the restore.");
-        shards->obstacle = NULL;
+        if (shards->obstacle != NULL && have_leases(shards))
+            kw_report_error("A slot migration or failover started during the restore.");
         return false;
     }
     if (!kw_backup_broadcast(shards, "INFO stats keyspace")) return false;
@@ -424,13 +459,14 @@ static bool check_loaded(struct restore *restore) {
     return true;
 }
 
-/* The commands after a rejected one have run, and none are kept. So each attempt starts over, on new connections. */
-static bool load_data(struct kw_backup_shards *shards, void *ctx) {
-    struct restore *restore = ctx;
-    restore->keys = restore->expired_keys = restore->unreachable_keys = 0;
-    bool good = kw_backup_shards_open(shards) && prepare_shards(restore) &&
-                kw_archive_read(&restore->archive, "Restoring", load_entry, restore) && finish_loading(restore) &&
-                check_loaded(restore);
+/* Each segment has its own timeout, so a long restore survives any number of short outages. */
+static bool load_data(struct restore *restore) {
+    struct kw_backup_shards *shards = &restore->shards;
+    restore->cursor.progress.step = "Restoring";
+    bool good = kw_backup_retry(shards, prepare_shards, restore);
+    while (good && kw_archive_has_more(&restore->archive, &restore->cursor))
+        good = kw_backup_retry(shards, load_segment, restore);
+    good = good && finish_loading(restore) && kw_backup_retry(shards, check_loaded, restore);
     for (size_t i = 0; restore->destinations != NULL && i < shards->count; i++)
         kw_sender_deinit(&restore->destinations[i].sender);
     kw_free(restore->destinations);
@@ -466,9 +502,8 @@ static bool replace_everything(struct restore *restore) {
         if (unchanged) (void)mark_finished(cli);
         return false;
     }
-    bool good = load_families(restore) && kw_backup_retry(&restore->shards, load_data, restore) &&
-                apply_redis_settings(cli, archive) && record_backup_time(cli, archive) &&
-                record_id(cli, KW_RESTORED_KEY, archive) && mark_finished(cli);
+    bool good = load_families(restore) && load_data(restore) && apply_redis_settings(cli, archive) &&
+                record_backup_time(cli, archive) && record_id(cli, KW_RESTORED_KEY, archive) && mark_finished(cli);
     if (!good)
         kw_report_error("The restore did not finish, and the cluster's data is incomplete. Fix the cause, then run the "
                         "same command again.");

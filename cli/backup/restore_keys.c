@@ -40,7 +40,7 @@ uint64_t kw_load_largest_bytes(const struct kw_rdb_entry *entry) {
 }
 
 static bool is_working(const struct load *load) {
-    return !load->sender->failed && load->rdb->error[0] == '\0';
+    return !load->sender->failed && !load->sender->rejected && load->rdb->error[0] == '\0';
 }
 
 /* Starts a command with its name and the key. `more` arguments must follow. */
@@ -50,7 +50,7 @@ static void begin(struct load *load, const char *name, uint64_t more) {
 
 /* A read error can leave a command incomplete, so it must never count as sent. */
 static void end(struct load *load) {
-    if (is_working(load)) kw_sender_end_command(load->sender, load->key);
+    if (load->rdb->error[0] == '\0') kw_sender_end_command(load->sender, load->key);
 }
 
 static void begin_bulk(struct load *load, uint64_t len) {

@@ -31,8 +31,11 @@ static void fail_connection(struct kw_sender *sender, const char *reason) {
 
 static void fail_command(struct kw_sender *sender, struct kw_arg key, const char *error) {
     struct kw_str name = {0};
+    if (!kw_backup_accepts(sender->shards, error)) {
+        sender->rejected = true;
+        return;
+    }
     sender->failed = true;
-    if (!kw_backup_accepts(sender->shards, error)) return;
     kw_cli_keys_format(&name, key.data, key.len, KEY_SHOWN_BYTES - 1);
     kw_report_key_error("Cannot restore '%s' on node %s: %s", name.len > 0 ? name.data : "", sender->node->name, error);
     kw_str_deinit(&name);
@@ -52,7 +55,7 @@ static void read_replies(struct kw_sender *sender) {
     kw_str_clear(&sender->sent_keys);
 }
 
-static void send_batch(struct kw_sender *sender) {
+void kw_sender_flush(struct kw_sender *sender) {
     read_replies(sender);
     for (size_t at = 0; at < sender->out.len && !sender->failed;) {
         ssize_t len = send(sender->node->link->fd, sender->out.data + at, sender->out.len - at, MSG_NOSIGNAL);
@@ -69,19 +72,19 @@ static void send_batch(struct kw_sender *sender) {
 void kw_sender_write(void *ctx, const void *bytes, size_t len) {
     struct kw_sender *sender = ctx;
     kw_str_append(&sender->out, bytes, len);
-    if (sender->out.len >= BATCH_BYTES) send_batch(sender);
+    if (sender->out.len >= BATCH_BYTES) kw_sender_flush(sender);
 }
 
 void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key) {
     char len = (char)(key.len < KEY_SHOWN_BYTES ? key.len : KEY_SHOWN_BYTES);
     kw_str_append(&sender->unsent_keys, &len, 1);
     kw_str_append(&sender->unsent_keys, key.data, (size_t)len);
-    if (sender->out.len >= BATCH_BYTES) send_batch(sender);
+    if (sender->out.len >= BATCH_BYTES) kw_sender_flush(sender);
     if (sender->unconfirmed_bytes >= REPLICA_LAG_BYTES) (void)kw_sender_finish(sender, REPLICA_WAIT_MS);
 }
 
 bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms) {
-    send_batch(sender);
+    kw_sender_flush(sender);
     read_replies(sender);
     sender->unconfirmed_bytes = 0;
     if (sender->failed) return false;

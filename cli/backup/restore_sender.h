@@ -15,6 +15,7 @@ struct kw_sender {
     const struct kw_cli_redis_node *node; /* borrowed */
     struct kw_str out;                    /* owned; unsent RESP, to which the caller may append short pieces */
     bool failed;
+    bool rejected; /* not an error, so later commands may have run; the caller resets it */
 
     /* Private. For messages, these have the start of the key of each complete command. */
     struct kw_str unsent_keys, sent_keys;
@@ -28,6 +29,9 @@ void kw_sender_write(void *ctx, const void *bytes, size_t len);
 
 /* Marks the end of a command. `key` is for messages. */
 void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key);
+
+/* Waits for the replies to the previous batch, and sends the current one. */
+void kw_sender_flush(struct kw_sender *sender);
 
 /*
  * Waits for all replies, and then for up to `replica_ms` until the connected replicas have the writes. Returns false if

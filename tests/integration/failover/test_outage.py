@@ -2,6 +2,9 @@
 
 import os
 import pathlib
+import random
+import re
+import signal
 import subprocess
 
 import pytest
@@ -187,7 +190,7 @@ class Tools(Base):
         output = self.folder / "output"
 
         def was_rejected():
-            return "no lease" in output.read_text() or "errorstat_CLUSTERDOWN" in self.proxy.info("errorstats")
+            return re.search("no lease|not serving its slots", output.read_text()) or "errorstat_CLUSTERDOWN" in self.proxy.info("errorstats")
 
         wait_until(lambda: was_rejected() or process.poll() is not None, 30, "the tool to be rejected")
         self.primary("ACL", "SETUSER", self.primary.user, "+@all")
@@ -210,6 +213,51 @@ class Tools(Base):
         other("CLIENT", "UNPAUSE")
         self.assertWaitsAndSucceeds(process)
         self.assertEqual(self.primary("MGET", *self.keys), [key.encode() for key in self.keys])
+
+    def stall_restore(self, *options):
+        """Has the primary drop its slots while a part of a large list is paused behind the filter, as happens after a stall."""
+        self.elements = [random.randbytes(4000) for _ in range(3000)]
+        self.primary("CONFIG", "SET", "rdbcompression", "no")
+        self.primary("RPUSH", self.key, *self.elements)
+        self.assertEqual(self.start("backup", "./saved").wait(60), 0)
+        self.meta.wait_in_sync()
+        self.primary("ACL", "SETUSER", self.primary.user, "-kw.lease")
+        self.primary("DEL", self.key)
+        with self.primary.client() as trigger:
+            # BLMOVE waits for the first part of the list, and leaves it unchanged.
+            trigger.send(harness.encode("BLMOVE", self.key, self.key, "LEFT", "LEFT", 0) + harness.encode("CLIENT", "PAUSE", 60000, "WRITE"))
+            process = self.start("restore", "./saved", "--replace", *options)
+            self.assertNoErrors(trigger.read_n(2))
+        self.assertLess(self.primary("LLEN", self.key), len(self.elements))
+        self.cluster.nodes[2].freeze()
+        wait_until(lambda: "cluster_slots_assigned:16384" not in self.primary("CLUSTER", "INFO").decode(), 30, "the primary to drop its slots")
+        self.primary("CLIENT", "UNPAUSE")
+        wait_until(lambda: "Waiting" in (self.folder / "output").read_text() or process.poll() is not None, 30, "the rejection")
+        return process
+
+    def test_restore_resumes_within_a_large_key(self):
+        self.assertWaitsAndSucceeds(self.stall_restore())
+        self.assertTrue(self.primary("LRANGE", self.key, 0, -1) == self.elements)
+        self.assertEqual(self.primary("MGET", *self.keys), [key.encode() for key in self.keys])
+        self.assertIn("and 101 keys", (self.folder / "output").read_text())
+        self.assertEqual(self.primary.calls("flushall"), 1)
+
+    def test_restore_times_out(self):
+        self.assertEqual(self.stall_restore("--timeout", "1").wait(60), 1)
+        self.assertIn("timed out after 1s", (self.folder / "output").read_text())
+
+    def test_restore_does_not_resume_after_a_failover(self):
+        process, replica = self.stall_restore(), self.cluster.nodes[2]
+        process.send_signal(signal.SIGSTOP)
+        self.primary("ACL", "SETUSER", self.primary.user, "+@all")
+        replica.thaw()
+        self.meta.wait_in_sync()
+        with self.meta.raw() as c:
+            wait_until(lambda: c("KEYWAY", "FAILOVER", self.primary.id) == b"OK", 30, "the failover to start")
+        wait_until(lambda: self.primary("ROLE")[0] == b"slave", 30, "the failover")
+        process.send_signal(signal.SIGCONT)
+        self.assertEqual(process.wait(60), 1)
+        self.assertRegex((self.folder / "output").read_text(), "MOVED|READONLY|Lost the connection")
 
     def test_export(self):
         with harness.Server() as target:
