@@ -2,6 +2,7 @@
 #include "cli/backup/restore_sender.h"
 
 #include <errno.h>
+#include <poll.h>
 #include <string.h>
 #include <sys/socket.h>
 
@@ -13,6 +14,7 @@
 enum {
     BATCH_BYTES = 256 * 1024,
     KEY_SHOWN_BYTES = 60,
+    WAKE_MS = 1000,
     /* Backpressure from the replicas, well below the default output buffer limit that would disconnect them. */
     REPLICA_LAG_BYTES = 32 * 1024 * 1024,
     REPLICA_WAIT_MS = 2000,
@@ -41,13 +43,32 @@ static void fail_command(struct kw_sender *sender, struct kw_arg key, const char
     kw_str_deinit(&name);
 }
 
+/*
+ * Valkey 9 can delay a connection's replies until more bytes arrive. A node that does not respond therefore gets the
+ * next batch early, byte by byte, or an empty command, which has no reply. `*sent` counts those bytes.
+ */
+static redisReply *next_reply(struct kw_sender *sender, size_t *sent) {
+    redisContext *link = sender->node->link;
+    struct pollfd readable = {.fd = link->fd, .events = POLLIN};
+    void *reply = NULL;
+    if (redisGetReplyFromReader(link, &reply) != REDIS_OK || reply != NULL) return reply;
+    for (unsigned waited_ms = 0; waited_ms < KW_BACKUP_REPLY_MS; waited_ms += WAKE_MS) {
+        if (poll(&readable, 1, WAKE_MS) > 0) return kw_cli_link_reply(link);
+        /* Only a full batch can end within a command. */
+        if (*sent == sender->out.len && *sent < BATCH_BYTES) kw_str_append_text(&sender->out, "*0\r\n");
+        if (*sent < sender->out.len && send(link->fd, sender->out.data + *sent, 1, MSG_NOSIGNAL | MSG_DONTWAIT) == 1)
+            (*sent)++;
+    }
+    return NULL;
+}
+
 /* Each key is stored as a length byte and that many bytes. */
-static void read_replies(struct kw_sender *sender) {
+static void read_replies(struct kw_sender *sender, size_t *sent) {
     const struct kw_str *keys = &sender->sent_keys;
     for (size_t at = 0; at < keys->len && !sender->failed; at += 1 + (size_t)keys->data[at]) {
-        redisReply *reply = kw_cli_link_reply(sender->node->link);
+        redisReply *reply = next_reply(sender, sent);
         if (reply == NULL)
-            fail_connection(sender, sender->node->link->errstr);
+            fail_connection(sender, sender->node->link->err != 0 ? sender->node->link->errstr : "timed out");
         else if (reply->type == REDIS_REPLY_ERROR)
             fail_command(sender, (struct kw_arg){keys->data + at + 1, (size_t)keys->data[at]}, reply->str);
         freeReplyObject(reply);
@@ -56,8 +77,9 @@ static void read_replies(struct kw_sender *sender) {
 }
 
 void kw_sender_flush(struct kw_sender *sender) {
-    read_replies(sender);
-    for (size_t at = 0; at < sender->out.len && !sender->failed;) {
+    size_t at = 0;
+    read_replies(sender, &at);
+    while (at < sender->out.len && !sender->failed) {
         ssize_t len = send(sender->node->link->fd, sender->out.data + at, sender->out.len - at, MSG_NOSIGNAL);
         if (len < 0 && errno != EINTR) fail_connection(sender, errno == EAGAIN ? "timed out" : strerror(errno));
         if (len > 0) at += (size_t)len;
@@ -85,7 +107,7 @@ void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key) {
 
 bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms) {
     kw_sender_flush(sender);
-    read_replies(sender);
+    kw_sender_flush(sender); /* waits for the replies to that batch */
     sender->unconfirmed_bytes = 0;
     if (sender->failed) return false;
     redisContext *link = sender->node->link;

@@ -214,6 +214,17 @@ class Tools(Base):
         self.assertWaitsAndSucceeds(process)
         self.assertEqual(self.primary("MGET", *self.keys), [key.encode() for key in self.keys])
 
+    def test_restore_waits_for_its_last_replies(self):
+        self.assertEqual(self.start("backup", "./saved").wait(60), 0)
+        other = self.cluster.nodes[1]
+        other("CLIENT", "PAUSE", 60000, "WRITE")
+        process = self.start("restore", "./saved", "--replace")
+        wait_until(lambda: self.primary("DBSIZE") == 0, 30, "the flush")
+        self.primary("CLIENT", "PAUSE", 6500, "WRITE")
+        other("CLIENT", "UNPAUSE")
+        self.assertEqual(process.wait(60), 0, (self.folder / "output").read_text())
+        self.assertEqual(self.primary("MGET", *self.keys), [key.encode() for key in self.keys])
+
     def stall_restore(self, *options):
         """Has the primary drop its slots while a part of a large list is paused behind the filter, as happens after a stall."""
         self.elements = [random.randbytes(4000) for _ in range(3000)]
