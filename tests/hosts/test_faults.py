@@ -152,7 +152,7 @@ def no_replica():
 
 
 def no_other_copy():
-    change = (*REDIS, *IMPATIENT, "-e", "keyway_redis_maxmemory=150mb", "--limit")
+    change = (*REDIS, *IMPATIENT, "-e", "keyway_redis_maxmemory=160mb", "--limit")
     primary, replica = primary_and_replica()
     systemctl(replica, "stop", "redis-server")
     wait_for(lambda: status()["shards"][0]["in_sync"] == [], "the replica to leave the in-sync set")
