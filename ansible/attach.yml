@@ -1,7 +1,8 @@
 # Installs the metadata service and the proxies in front of an existing Redis Cluster:
 #   ansible-playbook attach.yml -e nodes=10.0.0.21:6379,10.0.0.22:6379
 # Set keyway_cluster_username and keyway_cluster_password to a Redis user with administrative permissions. The playbook installs
-# nothing on the Redis nodes, but the metadata service takes over failover. See docs/deploy/ansible.md.
+# nothing on the Redis nodes, so load the Keyway module there first. The metadata service takes over failover.
+# See docs/deploy/ansible.md.
 - name: Set up the metadata service
   hosts: keyway_meta
   become: true
