@@ -196,7 +196,8 @@ class Random(random_transactions.Comparison, LearningTest):
         c, _, plain = self.connections[0]
         keys = sorted(plain.ok("KEYS", "*"))
         self.assertEqual(sorted(c.ok("KEYS", "*")), keys)
-        wait_until(lambda: c.ok("DBSIZE") == len(keys), what="the last transaction's internal keys to be deleted")
+        # A slow transaction leaves a tombstone until 30 seconds after its deadline.
+        wait_until(lambda: c.ok("DBSIZE") == len(keys), 90, "the last transaction's internal keys to be deleted")
         for pattern in ["*"] + [pattern.replace(b"Q", b"mail?") for pattern in PATTERNS]:
             cursor, names = None, set()
             while cursor != b"0":
