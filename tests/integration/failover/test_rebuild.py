@@ -146,11 +146,19 @@ class Command(Base):
         self.assertExit(self.rebuild(), FAILED, "only copy")
         self.primary.kill(signal.SIGKILL)
         wait_until(lambda: "primary is not serving" in self.rebuild().stdout, 30, "the leader to see the crash")
-        shutil.rmtree(os.path.join(self.primary.dir, "appendonlydir"))  # so that it keeps waiting for its lease
+        shutil.rmtree(os.path.join(self.primary.dir, "appendonlydir"))
         self.primary.start()
-        wait_until(lambda: self.primary.info("keyway")["keyway_lease"] == "waiting", 30, "the restart")
-        self.assertExit(self.rebuild(), FAILED, "primary is not serving")
-        self.assertEqual((self.rebuilds(), self.replica.info("replication")["master_replid"]), (0, history))
+
+        def is_promoted():
+            """The leader replaces a primary that returns empty even while failover is paused. No phase allows a rebuild."""
+            done = self.rebuild()
+            self.assertExit(done, FAILED)
+            self.assertRegex(done.stdout, "primary is not serving|a failover is in progress|not a replica")
+            return "not a replica" in done.stdout
+
+        wait_until(is_promoted, 30, "the failover")
+        self.assertEqual((self.rebuilds(), self.replica.info("replication")["master_replid2"]), (0, history))
+        wait_until(lambda: self.replica("EXISTS", "data"), 30, "the data to be served")
 
     def test_it_reports_a_replica_that_denies_the_command(self):
         self.replica("ACL", "SETUSER", USER, "-psync")
