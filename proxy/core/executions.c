@@ -223,7 +223,7 @@ static KW_NOINLINE struct kw_execution_id remember_commands(struct kw_worker *wo
 /* Every request is slow on an overloaded proxy, so it must not spend time on those that can only have waited. */
 struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct kw_request *req) {
     bool is_spread = req->group || req->flags & KW_REQF_LOCAL;
-    bool is_small_read = !is_spread && req->cmd->flags & KW_CMD_FAST && req->cmd->flags & KW_CMD_READONLY &&
+    bool is_small_read = !is_spread && req->cmd && req->cmd->flags & KW_CMD_FAST && req->cmd->flags & KW_CMD_READONLY &&
                          kw_frame_bytes(&req->frame) + req->reply_bytes < SMALL_BYTES;
     struct kw_execution_id id = is_small_read ? (struct kw_execution_id){0} : remember_commands(worker, req, is_spread);
     mark_slot(worker->server->executions, is_spread ? -1 : req->slot);
