@@ -79,11 +79,4 @@ class LearningTest(CliTest):
 
     def stored(self, pattern):
         """A node rejects a direct client's KEYS while a transaction is releasing its locks."""
-
-        def read():
-            try:
-                return [sorted(node("KEYS", pattern)) for node in self.nodes]
-            except harness.ReplyError as error:
-                self.assertRegex(str(error), "^LOCKED ")
-
-        return wait_until(read, what="the locks to be released")
+        return wait_until(lambda: [sorted(node("KEYS", pattern)) for node in self.nodes], what="the locks to be released")
