@@ -434,6 +434,7 @@ void kw_feed_tick(struct kw_pubsub *pubsub) {
     struct kw_feed *next;
     for (struct kw_feed *feed = LIST_FIRST(&pubsub->feeds); feed; feed = next) {
         next = LIST_NEXT(feed, entry);
+        if (!feed->broken && !STAILQ_EMPTY(&feed->ops)) kw_link_wake(feed->link);
         release_unsubscribing(feed, kw_worker_now_us(worker), timeout_us);
         kw_event_filter_tick(&feed->filter, kw_worker_now_us(worker));
         deliver_notifications(feed);

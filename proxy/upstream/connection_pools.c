@@ -381,6 +381,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
     kw_long_scripts_check_link(link, now_us);
     kw_internal_resend_setup(link);
     if (!kw_link_is_closing(link)) kw_node_history_tick(link);
+    if (link->head) kw_link_wake(link);
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
 }
 

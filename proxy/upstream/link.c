@@ -14,6 +14,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/resp/value_reader.h"
+#include "base/resp/wake.h"
 #include "base/sm.h"
 #include "base/tls/certificates.h"
 #include "proxy/core/features.h"
@@ -225,6 +226,9 @@ static void on_read(struct kw_stream *stream, size_t len) {
         kw_link_close(link, "the node sent invalid RESP");
         return;
     }
+    link->needs_wake = true;
+    /* All further durable writes wait for this reply, so the next tick would be too late. */
+    if (link->head && link->head->link_end == link->confirm.sent_end) kw_link_wake(link);
     if (link->head && !kw_link_is_closing(link)) kw_link_check_pause(link);
     if (link->worker->rbuf->refs > 1) kw_pipeline_client.release_read_buffer(link->worker);
 }
@@ -357,6 +361,7 @@ void kw_link_flush_all(struct kw_worker *worker) {
         }
         if (link->state != KW_LINK_READY) continue;
         if (KW_UNLIKELY(link->confirm.due_us | link->confirm.sent_us) && !kw_confirm_flush(link)) continue;
+        if (link->out.bytes && !link->stream.writing) link->needs_wake = false;
         int err = kw_stream_flush(&link->stream, &link->out, worker->pool);
         if (link->stream.writing && !link->blocked_since_us) link->blocked_since_us = kw_worker_now_us(worker);
         if (err) {
@@ -364,6 +369,19 @@ void kw_link_flush_all(struct kw_worker *worker) {
         } else if (link->streaming && link->streaming->pipeline && !link->stream.writing) {
             kw_pipeline_client.resume(link->streaming->pipeline);
         }
+    }
+}
+
+void kw_link_wake(struct kw_link *link) {
+    bool is_uploading = link->tail && link->tail->link_end == UINT64_MAX;
+    if (!link->needs_wake || link->state != KW_LINK_READY || link->stream.writing || is_uploading) return;
+    if (!link->out.bytes || kw_link_sent_offset(link) == link->confirm.sent_end) {
+        link->needs_wake = false;
+        (void)kw_stream_write(&link->stream, KW_RESP_WAKE, strlen(KW_RESP_WAKE)); /* the next read reports an error */
+    } else if (link->confirm.sent_us) {
+        /* The last write may have ended within a command of the next batch, so send the rest of that batch instead. */
+        link->confirm.sent_end = link->enqueued;
+        kw_link_mark_dirty(link);
     }
 }
 

@@ -20,7 +20,7 @@ struct kw_confirm {
     struct kw_request *unconfirmed; /* list of writes whose replies await WAIT; see request/durable.h */
     uint64_t due_us;                /* start of the oldest write that needs a WAIT; 0: none */
     uint64_t sent_us;               /* when the WAIT in flight was queued; 0: none */
-    uint64_t sent_end;              /* link->enqueued at its last byte */
+    uint64_t sent_end;              /* the bytes after this value of link->enqueued are held until it returns */
     unsigned due;                   /* replicas for the next WAIT: the maximum of its writes */
     unsigned wanted;                /* replicas for the current or last WAIT */
     unsigned lacking;               /* fewer than this many confirmed recently; 0: enough did */

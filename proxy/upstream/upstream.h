@@ -202,6 +202,7 @@ struct kw_link {
     bool retiring;                /* close it once nothing is in flight */
     bool unwanted;                /* closed for a disconnect or a connection limit, not a node failure */
     bool seeded;                  /* it has seeded the node's math.random: see upstream/script_load.h */
+    bool needs_wake;              /* nothing has been written since the last read */
     bool dirty;
     bool paused; /* backpressure: the client whose reply is next is slow */
     bool held;   /* blocked by a long-running script at its head */
@@ -304,6 +305,8 @@ uint64_t kw_link_stalled_us(const struct kw_link *link, uint64_t now_us);
 
 void kw_link_mark_dirty(struct kw_link *link);
 void kw_link_flush_all(struct kw_worker *worker);
+/* Call periodically while replies are awaited: see base/resp/wake.h. Never closes the link. */
+void kw_link_wake(struct kw_link *link);
 
 /* Closes the link. Its requests in flight are retried or failed. */
 void kw_link_close(struct kw_link *link, const char *why);
