@@ -17,6 +17,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/queue.h>
 
 #include "base/alloc.h"
@@ -26,6 +27,7 @@
 #include "base/net/backoff.h"
 #include "base/net/dial.h"
 #include "base/net/stream.h"
+#include "base/resp/wake.h"
 #include "base/secret.h"
 #include "base/sm.h"
 #include "base/str.h"
@@ -243,6 +245,7 @@ static int send_command(struct kw_control_link *link, kw_control_link_reply_fn *
 
 /* Delivers all complete replies. Stops if a callback closes the connection. */
 static void read_replies(struct conn *conn) {
+    bool needs_wake = false;
     while (conn->link) {
         void *reply = NULL;
         if (redisReaderGetReply(conn->reader, &reply) != REDIS_OK) {
@@ -253,6 +256,7 @@ static void read_replies(struct conn *conn) {
         conn->unparsed = conn->reader->len - conn->reader->pos;
         const char *text = ((redisReply *)reply)->str;
         if (conn->link->pending_count > 0) {
+            needs_wake = conn->link->state == UP && conn->link->pending_count > 1;
             deliver(conn->link, reply);
         } else {
             link_fail(conn->link, KW_EPROTOCOL, "unexpected reply: %.80s", text ? text : "not a string");
@@ -260,6 +264,7 @@ static void read_replies(struct conn *conn) {
         freeReplyObject(reply);
     }
     if (!conn->link) return;
+    if (needs_wake) (void)kw_stream_write(&conn->stream, KW_RESP_WAKE, strlen(KW_RESP_WAKE));
     if (conn->unparsed > conn->link->opts.reply_max) {
         link_fail(conn->link, KW_ELIMIT, "reply larger than %zu bytes", conn->link->opts.reply_max);
     } else {

@@ -20,7 +20,6 @@ static struct {
     int listener, peer;
     unsigned budget; /* replies that the peer still sends, including that of the handshake */
     unsigned replies, failures;
-    bool up;
 } test;
 
 static void on_reply(void *ctx KW_UNUSED, const struct redisReply *reply) {
@@ -29,19 +28,19 @@ static void on_reply(void *ctx KW_UNUSED, const struct redisReply *reply) {
 
 static void on_up(void *ctx KW_UNUSED) {
     const char *argv[] = {"PING"};
-    test.up = true;
     for (int i = 0; i < COMMANDS; i++)
         assert_int_equal(kw_control_link_command(test.link, on_reply, NULL, 1, argv, NULL), 0);
 }
 
+/* The peer sends each reply only after more bytes have arrived: see base/resp/wake.h. */
 static void on_tick(uv_timer_t *timer) {
     static const char pong[] = "+PONG\r\n";
-    char request[256];
+    char request[4096];
     if (test.peer < 0) test.peer = accept(test.listener, NULL, NULL);
     if (test.replies + test.failures == COMMANDS) {
         kw_control_link_close(test.link, NULL, NULL);
         uv_close((uv_handle_t *)timer, NULL);
-    } else if (test.budget > 0 && (recv(test.peer, request, sizeof(request), MSG_DONTWAIT) > 0 || test.up)) {
+    } else if (test.budget > 0 && recv(test.peer, request, sizeof(request), MSG_DONTWAIT) > 0) {
         test.budget--;
         (void)send(test.peer, pong, sizeof(pong) - 1, MSG_NOSIGNAL);
     }
