@@ -428,20 +428,26 @@ static bool finish_loading(struct restore *restore) {
     return true;
 }
 
-/* A primary without a lease rejects DBSIZE. It may have dropped its slots, and may or may not get them back. */
-static bool have_leases(struct kw_backup_shards *shards) {
-    shards->obstacle = NULL;
-    return kw_backup_ask(shards, "DBSIZE");
+/* Adds up how often the primaries have lost their leases. */
+static bool count_fences(struct kw_backup_shards *shards, long long *fences) {
+    if (!kw_backup_broadcast(shards, "INFO keyway")) return false;
+    for (size_t i = 0; i < shards->count; i++)
+        *fences += kw_redis_info_number(kw_redis_string(shards->at[i].reply), "keyway_lease_fences");
+    return true;
 }
 
 /* A node can accept a key and lose it again, through eviction, a failover or a client. */
 static bool check_loaded(struct kw_backup_shards *shards, void *ctx) {
     const struct restore *restore = ctx;
-    if (!have_leases(shards)) return false;
+    long long before = 0, after = 0;
+    /* A primary without a lease rejects DBSIZE. It may have dropped its slots, and may or may not get them back. */
+    if (!count_fences(shards, &before) || !kw_backup_ask(shards, "DBSIZE")) return false;
     if (!kw_backup_shards_are_unchanged(shards)) {
-        if (shards->obstacle != NULL && have_leases(shards))
-            kw_report_error("A slot migration or failover started during the restore.");
-        return false;
+        if (shards->obstacle == NULL) return false;
+        shards->obstacle = NULL;
+        if (!count_fences(shards, &after)) return false;
+        return after != before ? kw_backup_postpone(shards, "a primary has lost its lease")
+                               : kw_report_error("A slot migration or failover started during the restore.");
     }
     if (!kw_backup_broadcast(shards, "INFO stats keyspace")) return false;
     for (size_t i = 0; i < shards->count; i++) {

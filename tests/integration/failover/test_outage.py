@@ -1,15 +1,19 @@
 """What clients see while a shard has no serving primary: one error that names the cause, or a closed connection."""
 
+import contextlib
 import os
 import pathlib
 import random
 import re
 import signal
+import socket
 import subprocess
+import threading
 
 import pytest
 
 import harness
+from delay_relay import DelayRelay
 from harness import ReplyError, wait_until
 from meta_harness import SECRET, MetaCluster
 
@@ -162,6 +166,30 @@ class OneError(Base):
             self.assertError(direct("EXEC"), "EXECABORT")
 
 
+class FinalCheckRelay(DelayRelay):
+    """Holds a restore's last CLUSTER NODES, and then its next command. Each waits twice at `barrier`."""
+
+    def __init__(self, port):
+        self.barrier = threading.Barrier(2, timeout=60)
+        super().__init__(port, 0)
+
+    def send(self, target, chunks):
+        steps = [(harness.encode("FLUSHALL", "ASYNC"), 0), (b"NODES", 2), (b"$", 2)]
+        with contextlib.suppress(OSError):
+            for _, data in iter(chunks.get, (0, b"")):
+                if steps and steps[0][0] in data:
+                    for _ in range(steps.pop(0)[1]):
+                        self.barrier.wait()
+                target.sendall(data)
+            target.shutdown(socket.SHUT_RDWR)
+
+    @contextlib.contextmanager
+    def holding(self):
+        self.barrier.wait()
+        yield
+        self.barrier.wait()
+
+
 class Tools(Base):
     """The tools wait for a primary that has lost its lease."""
 
@@ -252,6 +280,24 @@ class Tools(Base):
         self.assertEqual(self.primary("MGET", *self.keys), [key.encode() for key in self.keys])
         self.assertIn("and 101 keys", (self.folder / "output").read_text())
         self.assertEqual(self.primary.calls("flushall"), 1)
+
+    def test_restore_survives_a_lost_lease_during_its_final_check(self):
+        relay = FinalCheckRelay(self.primary.port)
+        port = self.enterContext(relay.listener).getsockname()[1]
+        self.assertEqual(self.start("backup", "./saved").wait(60), 0)
+        self.primary("CONFIG", "SET", "cluster-announce-port", port)
+        with self.meta.raw() as c:
+            wait_until(lambda: ":%d" % port in repr(c("KEYWAY", "SHARDS")), 30, "the new address")
+        self.meta.wait_in_sync()
+        process = self.start("restore", "./saved", "--replace")
+        with relay.holding():
+            self.fence()
+            wait_until(lambda: b"cluster_slots_assigned:16384" not in self.primary("CLUSTER", "INFO"), 30, "the primary to drop its slots")
+        with relay.holding(), self.primary.client() as c:
+            self.primary("ACL", "SETUSER", self.primary.user, "+@all")
+            self.cluster.nodes[2].thaw()
+            wait_until(lambda: c("EXISTS", self.keys[0]) == 1, 30, "the lease")
+        self.assertEqual(process.wait(60), 0, (self.folder / "output").read_text())
 
     def test_restore_times_out(self):
         self.assertEqual(self.stall_restore("--timeout", "1").wait(60), 1)
