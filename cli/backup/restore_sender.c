@@ -2,7 +2,6 @@
 #include "cli/backup/restore_sender.h"
 
 #include <errno.h>
-#include <poll.h>
 #include <string.h>
 #include <sys/socket.h>
 
@@ -14,7 +13,6 @@
 enum {
     BATCH_BYTES = 256 * 1024,
     KEY_SHOWN_BYTES = 60,
-    WAKE_MS = 1000,
     /* Backpressure from the replicas, well below the default output buffer limit that would disconnect them. */
     REPLICA_LAG_BYTES = 32 * 1024 * 1024,
     REPLICA_WAIT_MS = 2000,
@@ -43,32 +41,13 @@ static void fail_command(struct kw_sender *sender, struct kw_arg key, const char
     kw_str_deinit(&name);
 }
 
-/*
- * Valkey 9 can delay a connection's replies until more bytes arrive. A node that does not respond therefore gets the
- * next batch early, byte by byte, or an empty command, which has no reply. `*sent` counts those bytes.
- */
-static redisReply *next_reply(struct kw_sender *sender, size_t *sent) {
-    redisContext *link = sender->node->link;
-    struct pollfd readable = {.fd = link->fd, .events = POLLIN};
-    void *reply = NULL;
-    if (redisGetReplyFromReader(link, &reply) != REDIS_OK || reply != NULL) return reply;
-    for (unsigned waited_ms = 0; waited_ms < KW_BACKUP_REPLY_MS; waited_ms += WAKE_MS) {
-        if (poll(&readable, 1, WAKE_MS) > 0) return kw_cli_link_reply(link);
-        /* Only a full batch can end within a command. */
-        if (*sent == sender->out.len && *sent < BATCH_BYTES) kw_str_append_text(&sender->out, "*0\r\n");
-        if (*sent < sender->out.len && send(link->fd, sender->out.data + *sent, 1, MSG_NOSIGNAL | MSG_DONTWAIT) == 1)
-            (*sent)++;
-    }
-    return NULL;
-}
-
 /* Each key is stored as a length byte and that many bytes. */
-static void read_replies(struct kw_sender *sender, size_t *sent) {
+static void read_replies(struct kw_sender *sender) {
     const struct kw_str *keys = &sender->sent_keys;
     for (size_t at = 0; at < keys->len && !sender->failed; at += 1 + (size_t)keys->data[at]) {
-        redisReply *reply = next_reply(sender, sent);
+        redisReply *reply = kw_cli_link_reply(sender->node->link);
         if (reply == NULL)
-            fail_connection(sender, sender->node->link->err != 0 ? sender->node->link->errstr : "timed out");
+            fail_connection(sender, kw_cli_link_failure(sender->node->link));
         else if (reply->type == REDIS_REPLY_ERROR)
             fail_command(sender, (struct kw_arg){keys->data + at + 1, (size_t)keys->data[at]}, reply->str);
         freeReplyObject(reply);
@@ -76,38 +55,45 @@ static void read_replies(struct kw_sender *sender, size_t *sent) {
     kw_str_clear(&sender->sent_keys);
 }
 
-void kw_sender_flush(struct kw_sender *sender) {
-    size_t at = 0;
-    read_replies(sender, &at);
-    while (at < sender->out.len && !sender->failed) {
+/* A batch consists of whole commands, so no reply is awaited while a command is partly sent. */
+static void send_output(struct kw_sender *sender) {
+    read_replies(sender);
+    for (size_t at = 0; at < sender->out.len && !sender->failed;) {
         ssize_t len = send(sender->node->link->fd, sender->out.data + at, sender->out.len - at, MSG_NOSIGNAL);
         if (len < 0 && errno != EINTR) fail_connection(sender, errno == EAGAIN ? "timed out" : strerror(errno));
         if (len > 0) at += (size_t)len;
     }
+    sender->unconfirmed_bytes += sender->out.len;
+    kw_str_clear(&sender->out);
+}
+
+void kw_sender_flush(struct kw_sender *sender) {
+    send_output(sender);
     struct kw_str empty = sender->sent_keys;
     sender->sent_keys = sender->unsent_keys;
     sender->unsent_keys = empty;
-    sender->unconfirmed_bytes += sender->out.len;
-    kw_str_clear(&sender->out);
+    sender->is_partly_sent = false;
 }
 
 void kw_sender_write(void *ctx, const void *bytes, size_t len) {
     struct kw_sender *sender = ctx;
     kw_str_append(&sender->out, bytes, len);
-    if (sender->out.len >= BATCH_BYTES) kw_sender_flush(sender);
+    if (sender->out.len < BATCH_BYTES) return;
+    send_output(sender);
+    sender->is_partly_sent = true;
 }
 
 void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key) {
     char len = (char)(key.len < KEY_SHOWN_BYTES ? key.len : KEY_SHOWN_BYTES);
     kw_str_append(&sender->unsent_keys, &len, 1);
     kw_str_append(&sender->unsent_keys, key.data, (size_t)len);
-    if (sender->out.len >= BATCH_BYTES) kw_sender_flush(sender);
+    if (sender->is_partly_sent || sender->out.len >= BATCH_BYTES) kw_sender_flush(sender);
     if (sender->unconfirmed_bytes >= REPLICA_LAG_BYTES) (void)kw_sender_finish(sender, REPLICA_WAIT_MS);
 }
 
 bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms) {
     kw_sender_flush(sender);
-    kw_sender_flush(sender); /* waits for the replies to that batch */
+    read_replies(sender);
     sender->unconfirmed_bytes = 0;
     if (sender->failed) return false;
     redisContext *link = sender->node->link;

@@ -1,6 +1,6 @@
 /*
  * Streams commands to one node with bounded memory. While the node works on one batch, the caller fills the next one.
- * A command may be larger than a batch. Errors are sticky: the first one is reported, and later calls do nothing. Main
+ * A large command is sent in parts. Errors are sticky: the first one is reported, and later calls do nothing. Main
  * thread.
  */
 #pragma once
@@ -19,6 +19,7 @@ struct kw_sender {
 
     /* Private. For messages, these have the start of the key of each complete command. */
     struct kw_str unsent_keys, sent_keys;
+    bool is_partly_sent;        /* the current command */
     uint64_t unconfirmed_bytes; /* sent since the replicas last caught up */
 };
 

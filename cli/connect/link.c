@@ -3,12 +3,15 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <string.h>
 #include <uv.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/resp/wake.h"
 #include "base/secret.h"
 #include "cli/connect/options.h"
 #include "cli/connect/tls.h"
@@ -164,9 +167,19 @@ bool kw_cli_link_flush(redisContext *link) {
     return done != 0;
 }
 
+void kw_cli_link_wake(redisContext *link) {
+    (void)redisAppendFormattedCommand(link, KW_RESP_WAKE, strlen(KW_RESP_WAKE));
+    (void)kw_cli_link_flush(link);
+}
+
 redisReply *kw_cli_link_reply(redisContext *link) {
+    enum { WAKE_MS = 10 };
     void *reply = NULL;
-    return link != NULL && link->err == 0 && redisGetReply(link, &reply) == REDIS_OK ? reply : NULL;
+    if (link == NULL || link->err != 0 || redisGetReplyFromReader(link, &reply) != REDIS_OK || reply != NULL)
+        return reply;
+    if (kw_cli_link_flush(link) && poll(&(struct pollfd){.fd = link->fd, .events = POLLIN}, 1, WAKE_MS) <= 0)
+        kw_cli_link_wake(link);
+    return redisGetReply(link, &reply) == REDIS_OK ? reply : NULL;
 }
 
 const char *kw_cli_link_failure(const redisContext *link) {

@@ -49,7 +49,10 @@ redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...);
 /* Sends the commands that redisAppendCommand has queued, without waiting for replies. Returns false on failure. */
 bool kw_cli_link_flush(redisContext *link);
 
-/* Returns the next reply of a pipeline, like kw_cli_link_command. */
+/* Sends an empty command, because a reply is late: see base/resp/wake.h. */
+void kw_cli_link_wake(redisContext *link);
+
+/* Returns the next reply of a pipeline, like kw_cli_link_command. No command may be partly sent. */
 redisReply *kw_cli_link_reply(redisContext *link);
 /* Returns why the last reply is missing. Call it before errno changes. */
 const char *kw_cli_link_failure(const redisContext *link);

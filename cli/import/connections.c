@@ -160,6 +160,7 @@ bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *a
     while (poll(&poller, 1, STALL_MS) <= 0) {
         unsigned long long waited_ms = kw_clock_ms() - begun_ms;
         if (waited_ms < STALL_MS) continue;
+        kw_cli_link_wake(link);
         kw_import_show_status(job, "Waiting for %s, which has not responded for %llus.", address, waited_ms / 1000);
         if (waited_ms < TIMEOUT_MS && !kw_cli_screen_interrupted() && !is_replaced(job, address)) continue;
         link->err = REDIS_ERR_OTHER; /* a late reply must not be taken for that of another command */
