@@ -5,7 +5,7 @@
  *   scope WORD
  *   databases MASK
  *   writers PROXY CLIENT-ID...                                   (unless every write of the run has finished)
- *   writes COUNT                                                 (on the target when the run ended, or -1)
+ *   writes COUNT                                                 (on the target so far, or -1 if some are suspect)
  *   target HISTORY EVICTIONS MAPPING FILLED-DATABASES
  *   source ADDRESS RUN-ID REPLICATION-ID OFFSET SELECTED PHASE DATABASE CURSOR      (one for each source)
  *   key KIND DATABASE SIZE HEXADECIMAL-NAME                                         (for the preceding source)
@@ -15,12 +15,10 @@
  * each key that they name is copied again. Tracked keys are saved only after the last write of a run.
  */
 #include <errno.h>
-#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "base/file.h"
@@ -28,7 +26,7 @@
 
 #define HEAD "keyway-cli transfer 4\nscope %s\ndatabases "
 
-enum { HEAD_SIZE = 512, PERIODIC_KEYS_MAX = 100000, ABANDONED_S = 600 };
+enum { HEAD_SIZE = 512, PERIODIC_KEYS_MAX = 100000 };
 enum key_kind { QUEUED, TRACKED, TRACKED_VOLATILE };
 
 /* ---- Loading */
@@ -80,14 +78,6 @@ static void load_writers(struct kw_import_writers *writers, char *line) {
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++) writers->ids[i] = strtoll(line, &line, 10);
 }
 
-/* A killed run has no count. If it is not restarted soon, applications may have moved to the target instead. */
-static long long load_writes(const char *text, FILE *file) {
-    struct stat info;
-    long long count = strtoll(text, NULL, 10);
-    bool is_recent = fstat(fileno(file), &info) == 0 && time(NULL) - info.st_mtime < ABANDONED_S;
-    return count != KW_IMPORT_UNKNOWN || is_recent ? count : LLONG_MAX;
-}
-
 static void load_checkpoint(struct kw_import_job *job, FILE *file) {
     struct kw_import *import = NULL;
     char *line = NULL;
@@ -99,7 +89,7 @@ static void load_checkpoint(struct kw_import_job *job, FILE *file) {
                 4)
                 break;
         } else if (kw_starts_with(line, (size_t)len, "writes ")) {
-            job->final_writes = load_writes(line + strlen("writes "), file);
+            job->writes = strtoll(line + strlen("writes "), NULL, 10);
         } else if (kw_starts_with(line, (size_t)len, "writers ")) {
             load_writers(&job->old_writers, line);
         } else if (kw_starts_with(line, (size_t)len, "source ")) {
@@ -169,7 +159,8 @@ static void save(struct kw_import_job *job, enum kw_file_sync sync) {
         for (unsigned i = 0; i < KW_DATABASES_MAX; i++) kw_str_printf(&text, " %lld", job->writers.ids[i]);
         kw_str_append_text(&text, "\n");
     }
-    kw_str_printf(&text, "writes %lld\n", job->final_writes);
+    bool is_suspect = job->has_differed || (job->shares_target && job->protects_target);
+    kw_str_printf(&text, "writes %lld\n", is_suspect ? KW_IMPORT_UNKNOWN : job->writes);
     kw_str_append(&text, job->checkpoint.data, job->checkpoint.len);
     if (kw_file_replace(AT_FDCWD, path, text.data, text.len, &options) != 0)
         kw_import_fail(job, "Cannot save progress to %s: %s. Pass --state with a writable path.", path,

@@ -3,7 +3,6 @@
  * until the copy is verified and the operator asks for the cutover. A job that stops earlier can be resumed
  * (checkpoint.c).
  */
-#include <limits.h>
 #include <signal.h>
 #include <unistd.h>
 
@@ -149,13 +148,17 @@ static void await_old_writers(struct kw_import_job *job) {
     }
 }
 
-/* The checkpoint is wrong if the target was emptied or has lost writes since it was saved. */
+/*
+ * The checkpoint is wrong if the target was emptied or has lost writes since it was saved. Any later write may be an
+ * application's: the nodes cannot tell it from the last writes of a killed run. Comparing keys cannot either, because
+ * the keys to write are those whose copied values the source no longer has.
+ */
 static void check_target(struct kw_import_job *job) {
+    long long saved_writes = job->writes;
     if (!kw_import_job_await_target(job) || job->needs_rescan) return;
     kw_import_update_filled(job);
     unsigned empty = find_empty(job, job->claimed);
-    job->shares_target = job->final_writes != KW_IMPORT_UNKNOWN && job->writes != job->final_writes &&
-                         empty != job->claimed && kw_import_is_protected(job);
+    job->shares_target = job->writes != saved_writes && empty != job->claimed && kw_import_is_protected(job);
     empty &= job->filled;
     if (empty != 0)
         kw_import_start_again(job, "database %d on %s is empty", __builtin_ctz(empty), job->options->target);
@@ -182,7 +185,6 @@ static void begin(struct kw_import_job *job) {
     }
     await_old_writers(job);
     if (!kw_import_failed(job)) check_target(job);
-    if (!job->shares_target) job->final_writes = KW_IMPORT_UNKNOWN;
     if (!kw_import_failed(job)) check_functions(job);
     if (!kw_import_failed(job)) (void)update_mapping(job);
     restart_if_needed(job);
@@ -257,13 +259,6 @@ static unsigned advance(struct kw_import_job *job) {
     return job->needs_mapping ? POLL_MS : CUTOVER_RETRY_MS;
 }
 
-/* Lets the next run notice the writes of other clients. A complete job has just counted all writes. */
-static void record_last_write(struct kw_import_job *job) {
-    if (job->has_differed) job->final_writes = LLONG_MAX;
-    if (job->has_differed || (job->shares_target && job->protects_target)) return;
-    if (job->complete || kw_import_check_history(job)) job->final_writes = job->writes;
-}
-
 void kw_import_job_run(struct kw_import_job *job) {
     KW_ASSERT(job->options->inspect == NULL && !job->started);
     const struct kw_import_options *options = job->options;
@@ -293,7 +288,7 @@ void kw_import_job_run(struct kw_import_job *job) {
     bool was_following = job->request.action != KW_IMPORT_SWITCH && !options->no_follow && !kw_import_failed(job);
     if (was_following && job->verification.verdict != KW_IMPORT_DIFFERENT)
         job->complete = update_mapping(job) && finish(job);
-    if (job->started && !job->in_doubt) record_last_write(job);
+    if (job->started && !job->in_doubt && !job->complete) (void)kw_import_check_history(job); /* updates `writes` */
     kw_import_clear_progress();
     restart_if_needed(job);
     if (!job->in_doubt && job->pipeline.count == 0) job->writers.proxy[0] = '\0';
@@ -349,8 +344,7 @@ static void open_job(struct kw_import_job *job, const struct kw_import_options *
                      const char *address) {
     KW_ASSERT(options->to_target != NULL && options->to_source != NULL);
     KW_ASSERT(options->share >= 1 && options->share <= 100);
-    *job = (struct kw_import_job){
-        .options = options, .final_writes = KW_IMPORT_UNKNOWN, .needs_mapping = options->reload_mapping != NULL};
+    *job = (struct kw_import_job){.options = options, .needs_mapping = options->reload_mapping != NULL};
     job->sources = kw_calloc(topology != NULL ? topology->node_count + 1 : 1, sizeof(*job->sources));
     if (topology == NULL)
         add_source(job, address);

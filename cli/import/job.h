@@ -267,8 +267,7 @@ struct kw_import_job {
     unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
     unsigned filled;                         /* those of them that should have keys by now */
     unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
-    long long writes;                        /* how many write commands those primaries have run */
-    long long final_writes;                  /* `writes` after the run, KW_IMPORT_UNKNOWN, or LLONG_MAX if suspect */
+    long long writes;                        /* grows when those primaries write to the copy, and maybe elsewhere */
     unsigned long long mapping;              /* see kw_import_remap() */
     struct kw_import_writers writers;        /* this run's */
     struct kw_import_writers old_writers;    /* the previous run's, while their writes may still run */

@@ -50,10 +50,11 @@ bool kw_import_may_write(struct kw_import_job *job) {
     kw_import_start_again(job, "a write was skipped"); /* in case a failover clears the error */
     return kw_import_fail(
         job,
-        "Cannot resume the %s: %s may have received other writes since the previous run, including to "
-        "another database or from a slot or family move. Nothing was copied, because that could replace "
-        "newer data. If no application has written to the copy, add --overwrite to continue.",
-        job->options->noun, job->options->target);
+        "Cannot resume the %s: %s has received writes that may be an application's. Nothing was copied, because that "
+        "could replace newer data. An abrupt stop, a slot or family move, or another database can also be the cause. "
+        "Check the configuration of the applications that use this data. If none has ever been pointed at the copy, "
+        "add --overwrite. Otherwise, do not resume, and run `keyway-cli %s verify` to see which keys differ.",
+        job->options->noun, job->options->target, job->options->noun);
 }
 
 void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len) {

@@ -84,6 +84,11 @@ class Transfer:
         with self.proxy.client() as c:
             wait_until(lambda: c("GET", name) == b"1", 60, "the import to copy %r" % name)
 
+    def wait_checkpoint(self):
+        """Waits until a running import has saved a checkpoint that it began after this call."""
+        path, times = os.path.join(self.directory, "keyway-import-" + self.source.addr), set()
+        wait_until(lambda: times.add(os.stat(path).st_mtime_ns) or len(times) > 2, 30, "a checkpoint")
+
     def assert_equal(self, exact=True):
         """Unless it is `exact`, this ignores the times and counts of deliveries, which Redis does not always replicate."""
         old, new = contents(self.source), contents(self.proxy)

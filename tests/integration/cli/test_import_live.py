@@ -438,7 +438,7 @@ class Faults(Transfer, unittest.TestCase):
         wait_until(lambda: not relay.is_open.is_set(), 30, "the replayed command")
         follower.kill()
         follower.wait()
-        resumed = self.start("--proxy", "127.0.0.1:%d" % other.port, "--no-follow")
+        resumed = self.start("--proxy", "127.0.0.1:%d" % other.port, "--no-follow", "--overwrite")
         wait_until(lambda: "Waiting for proxy" in resumed.output() or resumed.poll() is not None, 30, "the second run")
         relay.is_open.set()
         self.finish(resumed, 0)

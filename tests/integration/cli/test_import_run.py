@@ -228,12 +228,10 @@ class OneRun(ImportTest):
         self.assertNotEqual(first.wait(30), 0)
 
     def test_interrupted_copy_resumes_without_an_option(self):
-        for how in (signal.SIGINT, signal.SIGKILL):
-            self.setUp()
-            self.interrupt_copy(how)
-            self.client().ok("MGET", "key:1", "key:2")
-            self.run_cli(0, "--no-follow")
-            self.assert_equal()
+        self.interrupt_copy(signal.SIGINT)
+        self.client().ok("MGET", "key:1", "key:2")
+        self.run_cli(0, "--no-follow")
+        self.assert_equal()
 
     @pytest.mark.core
     def test_interrupted_copy_does_not_replace_newer_data(self):
@@ -242,9 +240,6 @@ class OneRun(ImportTest):
             self.setUp()
             self.interrupt_copy(how)
             wait_until(lambda: self.proxy.info("clients")["connected_clients"] == "1", 30, "the last writes")
-            if how == signal.SIGKILL:
-                for name in os.listdir(self.directory):
-                    os.utime(os.path.join(self.directory, name), (time.time() - 601,) * 2)
             with self.proxy.client() as new:
                 self.assertNoErrors(new.pipeline([("SET", name, "new") for name in names]))
                 for args in (["--no-follow"], []):
@@ -252,11 +247,12 @@ class OneRun(ImportTest):
                     self.assertEqual(set(new("MGET", *names)), {b"new"})
             self.assertNotIn("all keys again", self.run_cli(0, "--no-follow", "--overwrite"))
 
-    def test_killed_run_does_not_keep_the_write_count_of_an_earlier_one(self):
+    def test_run_that_was_killed_after_a_checkpoint_resumes_without_an_option(self):
         self.send("SET a 1")
         self.run_cli(0, "--no-follow")
         self.send("DEBUG CHANGE-REPL-ID")
         follower = self.follow("--overwrite")
+        self.wait_checkpoint()
         follower.kill()
         follower.wait()
         self.send("INCR a")

@@ -164,12 +164,12 @@ class Export:
         self.fill(self.proxy, 2000)
         with self.writing():
             for change in self.changes * 2:
-                export = self.start("export")
+                export = self.start("export", "--overwrite")
                 self.wait_copied(export)
                 self.change(*change)
                 export.kill()
                 export.wait()
-        self.finish(self.start("export", "--no-follow"))
+        self.finish(self.start("export", "--no-follow", "--overwrite"))
         self.assert_equal()
 
     def test_cutover(self):
