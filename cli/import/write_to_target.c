@@ -270,12 +270,21 @@ static void start_again(struct kw_import_job *job) {
     kw_import_start_again(job, "%s may have lost writes in a failover, restart or eviction", job->options->target);
 }
 
-/* Sums lines such as "cmdstat_xgroup|create:calls=3". Keyway's probes use SETRANGE and the commands of its module. */
-static long long count_writes(const char *info) {
+/*
+ * Sums one primary's lines such as "keyway_writes_3:7", which the module reports for numbered databases. Otherwise,
+ * sums those such as "cmdstat_xgroup|create:calls=3". Keyway's probes use SETRANGE and the commands of its module.
+ */
+static long long count_writes(struct kw_arg info, unsigned databases) {
+    static const char heading[] = "# keyway_writes", field[] = "keyway_writes_";
+    bool by_database = (databases & 1) == 0 && memmem(info.data, info.len, heading, strlen(heading)) != NULL;
     long long count = 0;
-    for (struct kw_arg rest = kw_arg_of(info); rest.len > 0;) {
-        struct kw_arg line = kw_arg_cut(&rest, '\n');
-        if (!kw_arg_equals(kw_arg_cut(&line, '_'), "cmdstat")) continue;
+    while (info.len > 0) {
+        struct kw_arg line = kw_arg_cut(&info, '\n');
+        if (by_database && kw_starts_with(line.data, line.len, field)) {
+            unsigned long database = strtoul(kw_arg_cut(&line, ':').data + strlen(field), NULL, 10);
+            if (database < KW_DATABASES_MAX && databases >> database & 1) count += strtoll(line.data, NULL, 10);
+        }
+        if (by_database || !kw_arg_equals(kw_arg_cut(&line, '_'), "cmdstat")) continue;
         struct kw_arg sub = kw_arg_cut(&line, ':'), name = kw_arg_cut(&sub, '|');
         const struct kw_command *command = kw_command_resolve((struct kw_arg[]){name, sub}, sub.len > 0 ? 2 : 1);
         if (command != NULL && command->flags & KW_CMD_WRITE && kw_command_has_keys(command) &&
@@ -291,10 +300,13 @@ static bool survey_target(struct kw_import_job *job, struct survey *survey) {
     const struct kw_import_options *options = job->options;
     const redisReply *reply = kw_import_ask_control(job, options->target_is_proxy ? "INFO shards" : "INFO all");
     bool known = true;
+    long long writes = 0;
     *survey = (struct survey){.first = survey->first, .count = survey->count, .fewest = UINT_MAX};
     for (const char *at = kw_redis_string(reply), *next; at != NULL && known; at = next != NULL ? next + 1 : NULL) {
         next = strstr(at, "\n# Shard ");
-        known = survey_primary(survey, (struct kw_arg){at, next != NULL ? (size_t)(next - at) : strlen(at)});
+        struct kw_arg text = {at, next != NULL ? (size_t)(next - at) : strlen(at)};
+        known = survey_primary(survey, text);
+        writes += count_writes(text, job->claimed);
     }
     if (kw_redis_is_error(reply, "NOPERM"))
         kw_import_fail(job, "Cannot run INFO on %s: %s", options->target, reply->str);
@@ -310,7 +322,7 @@ static bool survey_target(struct kw_import_job *job, struct survey *survey) {
     if (survey->history != job->history || survey->evicted != job->evicted) start_again(job);
     job->history = survey->history;
     job->evicted = survey->evicted;
-    job->writes = count_writes(reply->str);
+    job->writes = writes;
     return true;
 }
 

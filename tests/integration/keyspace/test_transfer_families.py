@@ -324,6 +324,37 @@ class Import(TransferTest):
         self.c.ok("RENAME", "b", "a")  # runs inside the module
         self.assertIn("could replace newer data", self.finish(self.start("import", "--no-follow"), 1))
 
+    @pytest.mark.core
+    def test_numbered_database_resumes_in_a_busy_cluster(self):
+        def resume(status):
+            self.other("INCR", "a")
+            return self.finish(self.start("import", "--no-follow", "--into", 3), status)
+
+        resume(0)
+        busy, idle = self.cluster.owner(harness.slot_of("db3q")), self.cluster.primary_of(0)
+        key = self.cluster.key(1)
+        for command in (("SET", key, 1), ("SELECT", 4), ("SET", "a", 1), ("SELECT", 3), ("MGET", "a"), ("DUMP", "a"), ("KEYS", "*")):
+            self.c.ok(*command)
+        for source, target in ((busy, idle), (idle, busy)):
+            self.cli("reshard", "--only", harness.slot_of(key), "--from", source.addr, "--to", target.addr)
+        resume(0)
+        self.assertEqual(self.c("GET", "a"), b"2")
+
+    def test_every_kind_of_write_to_a_numbered_database_prevents_resuming(self):
+        self.proxy = harness.Proxy(self.cluster, {"databases-spread": "5"})
+        self.addCleanup(self.proxy.stop)
+        c = self.enterContext(self.proxy.client(timeout=60))
+        self.other("MSET", "a", 1, "b", 1)
+        for database in (3, 5):
+            args = ("import", "--no-follow", "--into", database)
+            c.ok("SELECT", database)
+            for write in (("SETRANGE", "a", 0, 7), ("EVAL", "return redis.call('SET', KEYS[1], 7)", 1, "a"), ("DEL", "a")):
+                self.finish(self.start(*args, "--overwrite"))
+                c.ok(*write)
+                self.other("SET", "a", 2)
+                self.assertIn("could replace newer data", self.finish(self.start(*args), 1))
+                self.assertIn(c("GET", "a"), (b"7", None))
+
     def test_queue_that_fits_on_no_shard(self):
         limit = 40 << 20
         for node in self.cluster.nodes:
