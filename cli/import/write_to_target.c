@@ -274,22 +274,22 @@ static void start_again(struct kw_import_job *job) {
  * Sums one primary's lines such as "keyway_writes_3:7", which the module reports for numbered databases. Otherwise,
  * sums those such as "cmdstat_xgroup|create:calls=3". Keyway's probes use SETRANGE and the commands of its module.
  */
-static long long count_writes(struct kw_arg info, unsigned databases) {
+static long long count_writes(const struct kw_import_job *job, struct kw_arg info) {
     static const char heading[] = "# keyway_writes", field[] = "keyway_writes_";
-    bool by_database = (databases & 1) == 0 && memmem(info.data, info.len, heading, strlen(heading)) != NULL;
+    bool by_database = (job->claimed & 1) == 0 && memmem(info.data, info.len, heading, strlen(heading)) != NULL;
     long long count = 0;
     while (info.len > 0) {
         struct kw_arg line = kw_arg_cut(&info, '\n');
         if (by_database && kw_starts_with(line.data, line.len, field)) {
             unsigned long database = strtoul(kw_arg_cut(&line, ':').data + strlen(field), NULL, 10);
-            if (database < KW_DATABASES_MAX && databases >> database & 1) count += strtoll(line.data, NULL, 10);
+            if (database < KW_DATABASES_MAX && job->claimed >> database & 1) count += strtoll(line.data, NULL, 10);
         }
         if (by_database || !kw_arg_equals(kw_arg_cut(&line, '_'), "cmdstat")) continue;
         struct kw_arg sub = kw_arg_cut(&line, ':'), name = kw_arg_cut(&sub, '|');
         const struct kw_command *command = kw_command_resolve((struct kw_arg[]){name, sub}, sub.len > 0 ? 2 : 1);
         if (command != NULL && command->flags & KW_CMD_WRITE && kw_command_has_keys(command) &&
-            !kw_arg_equals(name, "setrange") && !(name.len > 3 && strncasecmp(name.data, "kw.", 3) == 0) &&
-            kw_arg_equals(kw_arg_cut(&line, '='), "calls"))
+            !(job->options->target_is_proxy && kw_arg_equals(name, "setrange")) &&
+            !(name.len > 3 && strncasecmp(name.data, "kw.", 3) == 0) && kw_arg_equals(kw_arg_cut(&line, '='), "calls"))
             count += strtoll(line.data, NULL, 10);
     }
     return count;
@@ -306,7 +306,7 @@ static bool survey_target(struct kw_import_job *job, struct survey *survey) {
         next = strstr(at, "\n# Shard ");
         struct kw_arg text = {at, next != NULL ? (size_t)(next - at) : strlen(at)};
         known = survey_primary(survey, text);
-        writes += count_writes(text, job->claimed);
+        writes += count_writes(job, text);
     }
     if (kw_redis_is_error(reply, "NOPERM"))
         kw_import_fail(job, "Cannot run INFO on %s: %s", options->target, reply->str);

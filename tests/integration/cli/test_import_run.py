@@ -270,6 +270,15 @@ class OneRun(ImportTest):
             self.assertIn("add --overwrite", self.run_cli(1, "--no-follow"))
             self.assertEqual(self.client()("GET", "a"), b"7")
 
+    @pytest.mark.core
+    def test_resumed_export_does_not_take_setrange_for_a_probe(self):
+        self.client().ok("SET", "a", 1)
+        self.run_cli(0, "--no-follow", command="export")
+        self.send("SETRANGE a 0 7")
+        self.client().ok("SET", "a", 2)
+        self.assertIn("could replace newer data", self.run_cli(1, "--no-follow", command="export"))
+        self.assertEqual(self.source("GET", "a"), b"7")
+
     def test_resuming_does_not_copy_everything_over_newer_data(self):
         for cause in ("DEBUG CHANGE-REPL-ID", "FLUSHALL"):
             self.setUp()
