@@ -2,10 +2,14 @@
  * In each round of a scan, every node gets one pipeline: the queries for the keys of its last page, and the SCAN for
  * the next. Replies are read node by node while the other nodes work. Losing a node stops only that node's scan. After
  * BUSY, the rest of the page is sent again once the script has finished.
+ *
+ * INFO at both ends of the pipeline measures its CPU time. The elapsed time would also count the network, this process
+ * and the wait for a CPU, so a scan would sleep the longest where it is already slow.
  */
 #include "cli/connect/key_scan.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -17,7 +21,7 @@
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
-enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 200, BUSY_WAIT_MS = 15000 };
+enum { PAGE_KEYS = 500, PAUSE_MAX_MS = 200, BUSY_WAIT_MS = 15000 };
 
 struct scanner {
     struct kw_cli_pool_node *node; /* borrowed */
@@ -25,8 +29,9 @@ struct scanner {
     redisReply *page;              /* owned; the last SCAN reply, or NULL before the first */
     char cursor[24];
     unsigned long long seen;
-    size_t next; /* the first key of `page` that has no result yet */
-    bool busy;   /* a reply of this round was BUSY */
+    uint64_t cpu_us; /* what the node spent on this round, or UINT64_MAX if unknown */
+    size_t next;     /* the first key of `page` that has no result yet */
+    bool busy;       /* a reply of this round was BUSY */
     bool done;
 };
 
@@ -40,17 +45,29 @@ static void send_page(struct scanner *scanner, const struct kw_cli_key_scan *sca
     const redisReply *keys = kw_redis_at(scanner->page, 1);
     struct kw_str pipeline = {0};
     if (scanner->node->link == NULL) return;
+    kw_resp_command(&pipeline, "INFO cpu");
     for (size_t i = scanner->next; i < kw_redis_len(keys); i++) {
         for (unsigned q = 0; q < scan->query_count; q++)
             kw_resp_command(&pipeline, scan->queries[q], (int)keys->element[i]->len, keys->element[i]->str);
     }
     if (has_more(scanner)) kw_resp_command(&pipeline, "SCAN %s COUNT %d", scanner->cursor, PAGE_KEYS);
-    if (pipeline.len > 0) (void)redisAppendFormattedCommand(scanner->node->link, pipeline.data, pipeline.len);
+    kw_resp_command(&pipeline, "INFO cpu");
+    (void)redisAppendFormattedCommand(scanner->node->link, pipeline.data, pipeline.len);
     kw_str_deinit(&pipeline);
     kw_cli_pool_node_flush(scanner->node);
 }
 
 /* ---- Receiving */
+
+/* Returns 0 if INFO has failed. */
+static uint64_t receive_cpu_us(struct kw_cli_pool_node *node) {
+    redisReply *info = kw_cli_pool_node_reply(node);
+    const char *user = kw_redis_info_find(kw_redis_string(info), "used_cpu_user");
+    const char *sys = kw_redis_info_find(kw_redis_string(info), "used_cpu_sys");
+    double seconds = user != NULL && sys != NULL ? strtod(user, NULL) + strtod(sys, NULL) : 0;
+    freeReplyObject(info);
+    return (uint64_t)(seconds * 1e6);
+}
 
 static bool receive_key(struct scanner *scanner, const struct kw_cli_key_scan *scan, const redisReply *name) {
     redisReply *replies[KW_CLI_KEYS_QUERIES_MAX] = {0};
@@ -84,10 +101,13 @@ static redisReply *wait_for_script(struct kw_cli_pool_node *node, unsigned wait_
 static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
     const redisReply *keys = kw_redis_at(scanner->page, 1);
     bool more = has_more(scanner), complete = true;
+    uint64_t before_us = receive_cpu_us(scanner->node);
     scanner->busy = false;
     for (size_t i = scanner->next; i < kw_redis_len(keys) && complete; i++)
         complete = receive_key(scanner, scan, keys->element[i]);
     redisReply *page = complete && more ? kw_cli_pool_node_reply(scanner->node) : NULL;
+    uint64_t after_us = receive_cpu_us(scanner->node);
+    scanner->cpu_us = before_us > 0 && after_us > 0 ? after_us - before_us : UINT64_MAX;
     if (scanner->busy || kw_redis_is_error(page, "BUSY ")) {
         freeReplyObject(page);
         page = wait_for_script(scanner->node, scan->limit_ms > 0 ? 0 : BUSY_WAIT_MS);
@@ -110,21 +130,29 @@ static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *
 
 /* ---- Scan loop */
 
-/* Sleeps so that the scan uses only `share` percent of the nodes' time. */
-static void throttle(uint64_t took_us, unsigned share) {
-    uint64_t pause_ms = took_us * (100 - share) / share / 1000;
-    if (pause_ms > 0) kw_process_pause_ms(pause_ms < PAUSE_MAX_MS ? (unsigned)pause_ms : PAUSE_MAX_MS);
+/* Sleeps until the next round is due. Returns that time, limited so that a late scan catches up only briefly. */
+static uint64_t throttle(uint64_t due_us) {
+    uint64_t now_us = kw_clock_us(), limit_us = PAUSE_MAX_MS * 1000ULL;
+    if (due_us > now_us + limit_us) due_us = now_us + limit_us;
+    if (due_us > now_us) kw_process_pause_ms((unsigned)((due_us - now_us) / 1000));
+    return due_us + limit_us < now_us ? now_us - limit_us : due_us;
 }
 
-static bool run_round(struct scanner *scanners, unsigned count, const struct kw_cli_key_scan *scan) {
+/* Returns true if there are more keys. Sets `cpu_us` to the most that a node has spent. */
+static bool run_round(struct scanner *scanners, unsigned count, const struct kw_cli_key_scan *scan, uint64_t *cpu_us) {
     bool more = false;
+    uint64_t begun_us = kw_clock_us(), most_us = 0;
     for (unsigned i = 0; i < count; i++) {
         if (!scanners[i].done) send_page(&scanners[i], scan);
     }
     for (unsigned i = 0; i < count; i++) {
-        if (!scanners[i].done) receive_page(&scanners[i], scan);
+        if (scanners[i].done) continue;
+        receive_page(&scanners[i], scan);
         more = more || !scanners[i].done;
+        if (scanners[i].cpu_us > most_us) most_us = scanners[i].cpu_us;
     }
+    uint64_t took_us = kw_clock_us() - begun_us;
+    *cpu_us = most_us < took_us ? most_us : took_us;
     return more;
 }
 
@@ -134,18 +162,20 @@ unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigne
     KW_ASSERT(scan->query_count <= KW_CLI_KEYS_QUERIES_MAX && scan->on_key != NULL);
     struct scanner *scanners = kw_calloc(count + 1, sizeof(*scanners));
     uint64_t deadline_ms = scan->limit_ms > 0 ? kw_clock_ms() + scan->limit_ms : UINT64_MAX;
+    uint64_t due_us = kw_clock_us(), cpu_us;
     unsigned long long seen = 0;
     for (unsigned i = 0; i < count; i++) {
         KW_ASSERT(nodes[i] < pool->count);
         scanners[i] = (struct scanner){.node = &pool->nodes[nodes[i]], .index = nodes[i], .cursor = "0"};
     }
     for (bool more = true; more && kw_clock_ms() < deadline_ms && !kw_cli_screen_interrupted();) {
-        uint64_t begun_us = kw_clock_us();
-        more = run_round(scanners, count, scan);
+        more = run_round(scanners, count, scan, &cpu_us);
+        uint64_t received_us = kw_clock_us();
         seen = 0;
         for (unsigned i = 0; i < count; i++) seen += scanners[i].seen;
         if (scan->on_page != NULL) scan->on_page(scan->ctx, seen);
-        if (more) throttle(kw_clock_us() - begun_us, scan->share);
+        cpu_us += (kw_clock_us() - received_us) / 2; /* an estimate for the commands that on_page has sent */
+        if (more) due_us = throttle(due_us + cpu_us * 100 / scan->share);
     }
     for (unsigned i = 0; i < count; i++) freeReplyObject(scanners[i].page);
     kw_free(scanners);

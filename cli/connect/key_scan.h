@@ -1,6 +1,6 @@
 /*
- * Scans the keys that the nodes store. To limit the load on the nodes, a scan sleeps after each page in proportion to
- * the time that the page took. Main thread.
+ * Scans the keys that the nodes store. To limit the load on the nodes, a scan spaces its pages in proportion to
+ * the CPU time that they take there. Main thread.
  */
 #pragma once
 

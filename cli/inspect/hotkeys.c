@@ -26,7 +26,7 @@ static struct {
 
 static const struct kw_cli_option options[] = {
     {"top", "N", "Show N keys (default: 20)", .number = &request.top, .min = 1, .max = TOP_MAX},
-    {"share", "PERCENT", "Use at most this percentage of each node's time (default: 10)", .number = &request.share,
+    {"share", "PERCENT", "Use about this percentage of each node's time (default: 10)", .number = &request.share,
      .min = 1, .max = 100},
     {"sample", "N", "Scan only about N keys per shard (default: all keys)", .number = &request.sample, .min = 1,
      .max = UINT32_MAX},

@@ -27,8 +27,8 @@
 #define MEASURE_AGAIN "MEMORY USAGE %b SAMPLES 20000"
 
 enum { TOP_MAX = 200, SHOWN_BYTES = 60, DEFAULT_TOP = 10, NOTICE_KEYS = 100000 };
-enum { SHARE_PERCENT = 50 }; /* includes the time of this process and the network, so a node spends about half of it */
-enum { SMALL_BYTES = 1024 }; /* a smaller key has no more elements than the scan samples */
+enum { SHARE_PERCENT = 25 };    /* of each node's time */
+enum { SMALL_BYTES = 1024 };    /* a smaller key has no more elements than the scan samples */
 enum { BATCH_BYTES = 1 << 20 }; /* of the keys in a pipeline; this limits their elements, and so the node's pause */
 enum { PREFIXES_MAX = 100000 }; /* prefixes of two segments may use half of these */
 

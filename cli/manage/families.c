@@ -35,7 +35,7 @@ static bool add_family(const char *definition) {
 static const struct kw_cli_option check_options[] = {
     {"family", "DEFINITION", "Also check this family, written as in the 'family' directive. Can be repeated.",
      .parse = add_family},
-    {"share", "PERCENT", "Use at most this percentage of each node's time (default: 10)", .number = &share, .min = 1,
+    {"share", "PERCENT", "Use about this percentage of each node's time (default: 10)", .number = &share, .min = 1,
      .max = 100},
     KW_CLI_NODE_POOL_OPTIONS,
     {0},
