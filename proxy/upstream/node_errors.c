@@ -91,6 +91,16 @@ static const char *recent_cause(const struct kw_node *node) {
     return kw_worker_now_us(node->worker) - node->outage.seen_us < OUTAGE_US ? node->outage.cause : NULL;
 }
 
+/*
+ * In an attached cluster, the module drops the slots of a primary without a lease. The server then rejects some
+ * commands itself: WATCH, and on Redis with atomic slot migration, all that have keys.
+ */
+static bool lacks_lease(const struct kw_node *node, const char *text, size_t len) {
+    const struct kw_topology *topology = node->worker->topology;
+    if (!kw_starts_with(text, len, "-CLUSTERDOWN Hash slot")) return kw_module_lacks_lease(text, len);
+    return topology && topology->failover_disabled && kw_worker_has_module(node->worker);
+}
+
 bool kw_node_outage_record(struct kw_node *node, const char *text, size_t len) {
     static const struct {
         const char *prefix, *cause;
@@ -101,7 +111,7 @@ bool kw_node_outage_record(struct kw_node *node, const char *text, size_t len) {
         {"-MASTERDOWN ", "is a replica that has lost its primary. Start the primary"},
         {"-READONLY ", "has become a replica. Wait for the failover to finish"},
     };
-    const char *cause = kw_module_lacks_lease(text, len) ? no_lease : NULL;
+    const char *cause = lacks_lease(node, text, len) ? no_lease : NULL;
     for (size_t i = 0; !cause && i < KW_ARRAY_LEN(causes); i++) {
         if (kw_starts_with(text, len, causes[i].prefix)) cause = causes[i].cause;
     }

@@ -131,6 +131,14 @@ class OneError(Base):
         wait_until(lambda: b"slots_assigned:16384" not in self.primary("CLUSTER", "INFO"), 30, "dropped slots")
         self.assertOutage("has no lease")
 
+    @pytest.mark.core
+    def test_the_first_command_after_the_slots_are_dropped(self):
+        """No earlier rejection has told the proxies the cause."""
+        self.lose_lease()
+        wait_until(lambda: b"slots_assigned:16384" not in self.primary("CLUSTER", "INFO"), 30, "dropped slots")
+        for proxy, command in ((self.proxy, "WATCH"), (self.durable, "GET")):
+            self.assertError(self.connect(proxy)(command, self.key), OUTAGE + "node %s has no lease" % self.primary.addr)
+
     def test_a_restarted_primary_that_waits(self):
         self.service.kill()
         self.replica.freeze()
