@@ -29,6 +29,8 @@ enum { WINDOW_S = 60, SLOW_SCRIPT_US = 100 * 1000, QUEUED_COMMANDS_MAX = 16, SMA
 /* A command is worth a warning if it has run this often, and for this share, of the last few seconds. Two calls are
  * enough if they took half of that time. */
 enum { WARNING_S = 15, WARNING_CALLS = 3, WARNING_PERCENT = 10, LONG_CALL_US = 2000 * 1000 };
+/* A node cannot run more slow commands in a second, so a flood of slow requests has mostly waited. */
+enum { QUOTAS = 128, QUOTA_PER_S = 1000 * 1000 / KW_EXECUTION_MIN_US };
 
 struct origin {
     uint64_t operation;           /* a hash of the script, or else of the command's name */
@@ -47,6 +49,10 @@ struct sender {
 struct senders {
     uv_mutex_t lock;
     struct sender *rows; /* owned; allocated on first use */
+    struct quota {
+        uint64_t second, used;
+        uint64_t hash, operation; /* of the last request that used it */
+    } quotas[QUOTAS];             /* need no lock */
 };
 
 struct execution {
@@ -220,13 +226,35 @@ static KW_NOINLINE struct kw_execution_id remember_commands(struct kw_worker *wo
     return id;
 }
 
+/*
+ * Remembers a limited number of similar requests per second. They have the same command, script, user and rough size,
+ * so a flood does not crowd out a rare culprit. The hash includes the time, so that a collision does not last.
+ */
+static KW_NOINLINE struct kw_execution_id remember_sample(struct kw_worker *worker, const struct kw_request *req,
+                                                          bool is_spread, size_t bytes) {
+    uint64_t second = kw_worker_now_us(worker) / 1000000;
+    const char *user = req->pipeline ? kw_pipeline_client.user(req->pipeline) : NULL;
+    const uint64_t traits[] = {second, (uintptr_t)req->cmd, (uintptr_t)req->script, (uintptr_t)user,
+                               (uint64_t)__builtin_clzll(bytes / SMALL_BYTES + 1)};
+    uint64_t hash = kw_hash(traits, sizeof(traits));
+    struct quota *quota = &worker->server->executions->senders[worker->index].quotas[hash % QUOTAS];
+    uint64_t used = quota->second == second ? quota->used : 0;
+    if (used == QUOTA_PER_S) return (struct kw_execution_id){.operation = quota->hash == hash ? quota->operation : 0};
+    struct kw_execution_id id = remember_commands(worker, req, is_spread);
+    *quota = (struct quota){second, used + 1, hash, id.operation};
+    return id;
+}
+
 /* Every request is slow on an overloaded proxy, so it must not spend time on those that can only have waited. */
 struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct kw_request *req) {
     bool is_spread = req->group || req->flags & KW_REQF_LOCAL;
+    size_t bytes = kw_frame_bytes(&req->frame) + req->reply_bytes;
     bool is_small_read = !is_spread && req->cmd && req->cmd->flags & KW_CMD_FAST && req->cmd->flags & KW_CMD_READONLY &&
-                         kw_frame_bytes(&req->frame) + req->reply_bytes < SMALL_BYTES;
-    struct kw_execution_id id = is_small_read ? (struct kw_execution_id){0} : remember_commands(worker, req, is_spread);
+                         bytes < SMALL_BYTES;
+    struct kw_execution_id id =
+        is_small_read ? (struct kw_execution_id){0} : remember_sample(worker, req, is_spread, bytes);
     mark_slot(worker->server->executions, is_spread ? -1 : req->slot);
+    if (!id.operation && !is_small_read) return id; /* any entry of the node's log may be its own */
     const struct kw_topology *topology = worker->topology;
     if (topology && !is_spread && !req->skip_total && req->slot >= 0 && topology->owner[req->slot] >= 0)
         id.node = hash_of_node(topology->nodes[topology->owner[req->slot]].addr);
@@ -348,6 +376,8 @@ uint64_t kw_executions_explain(struct kw_executions *all, const struct kw_execut
         if (run->wall_s > wall_s + 1 || run->wall_s + 1 < wall_s) continue;
         if (run->id.operation == id->operation && run->id.key == id->key) {
             if (run->us > own_us) own_us = run->us;
+        } else if (run->id.operation == id->operation && !id->key) {
+            continue; /* it may be the request itself */
         } else if (run->id.node == id->node && (!longest || run->us > longest->us)) {
             longest = run;
         }

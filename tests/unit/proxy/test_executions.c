@@ -8,6 +8,7 @@
 #include <cmocka.h>
 
 #include "base/alloc.h"
+#include "base/hash.h"
 #include "proxy/core/executions.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -38,7 +39,46 @@ static void test_empty_script_does_not_match_unknown_command(void **state KW_UNU
     kw_executions_free(server.executions);
 }
 
+static void test_flood_is_sampled_and_does_not_hide_other_requests(void **state KW_UNUSED) {
+    static const char frame[] = "*2\r\n$4\r\nSPOP\r\n$1\r\nk\r\n";
+    static const struct kw_arg argv[] = {{"SPOP", 4}, {"k", 1}};
+    enum { SECONDS = 20, FLOOD = 1000 };
+    struct kw_server server = {.executions = kw_executions_new(1)};
+    struct kw_worker *worker = kw_calloc(1, sizeof(*worker));
+    struct kw_pool *pool = kw_pool_new();
+    struct kw_request req = {.cmd = kw_command_resolve(argv, 2)};
+    unsigned small = 0, large = 0;
+    worker->server = &server;
+    assert_non_null(kw_outq_copy_try(&req.frame.rest, pool, frame, strlen(frame), strlen(frame)));
+
+    for (uint64_t second = 1; second <= SECONDS; second++) {
+        worker->clock = (struct kw_worker_clock){.now_us = second * 1000000, .now_valid = true};
+        req.reply_bytes = 10;
+        for (unsigned i = 0; i < FLOOD; i++) small += kw_executions_note(worker, &req).key != 0;
+        req.reply_bytes = 1 << 20;
+        large += kw_executions_note(worker, &req).key != 0;
+    }
+    assert_int_equal(small, SECONDS * 200);
+    assert_in_range(large, SECONDS / 2, SECONDS); /* the two rarely share a quota */
+
+    /* A request beyond the quota did not wait for itself. */
+    struct kw_str blocker = {0};
+    uint64_t now_s = kw_clock_wall_us() / 1000000;
+    req.reply_bytes = 10;
+    struct kw_execution_id id = kw_executions_note(worker, &req);
+    id.node = kw_hash("node:1", strlen("node:1"));
+    kw_executions_add(server.executions, "node:1", now_s, KW_EXECUTION_MIN_US, argv, 2);
+    (void)kw_executions_explain(server.executions, &id, now_s, KW_EXECUTION_MIN_US, &blocker);
+    assert_int_equal(blocker.len, 0);
+
+    kw_outq_clear(&req.frame.rest, pool);
+    kw_pool_free(pool);
+    kw_free(worker);
+    kw_executions_free(server.executions);
+}
+
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_empty_script_does_not_match_unknown_command)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_empty_script_does_not_match_unknown_command),
+                                       cmocka_unit_test(test_flood_is_sampled_and_does_not_hide_other_requests)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
