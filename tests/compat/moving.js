@@ -9,7 +9,7 @@ const redis = require('redis');
 const { assert, test, host, port, auth, range, until, ioredisFactory, nodeRedisFactory } = require('./support');
 
 const connect = ioredisFactory(Redis);
-const nodeRedis = nodeRedisFactory(redis, { RESP: 3, password: auth.password, commandOptions: { timeout: 60000 } });
+const nodeRedis = nodeRedisFactory(redis, { RESP: 3, password: auth.password, commandOptions: { timeout: 0 } });
 const admin = connect({ ...auth, protocol: 2 });
 const target = connect({ protocol: 2 });
 

@@ -1,3 +1,3 @@
 'use strict';
-/* node-redis 6 with its default protocol. Its default 5 s command timeout is too short for a busy test host. */
-require('./node_redis_suite')(require('redis'), { commandOptions: { timeout: 60000 } });
+/* node-redis 6 with its default protocol. See node_redis_versions.js for the timeout. */
+require('./node_redis_suite')(require('redis'), { commandOptions: { timeout: 0 } });

@@ -1,3 +1,3 @@
 'use strict';
 /* node-redis 6, RESP2. */
-require('./node_redis_suite')(require('redis'), { RESP: 2, commandOptions: { timeout: 60000 } });
+require('./node_redis_suite')(require('redis'), { RESP: 2, commandOptions: { timeout: 0 } });

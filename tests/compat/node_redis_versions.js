@@ -1,8 +1,11 @@
 'use strict';
 /* The test matrix for node-redis: each version in package.json with each protocol that it supports. */
 
-/* The default 5 s command timeout of version 6 is too short for a host that runs tests in parallel. */
-const commandOptions = { timeout: 60000 };
+/*
+ * The default 5 s command timeout of version 6 is too short for a host that runs tests in parallel. A longer one is
+ * expensive, because each command gets a timer that outlives it. It covers only the wait in the client's own queue.
+ */
+const commandOptions = { timeout: 0 };
 
 module.exports = [
   { name: 'node-redis 4', redis: require('redis4'), old: true },

@@ -36,7 +36,7 @@ function nodeRedisDriver(library, options) {
 const drivers = [
   { name: 'ioredis 5', connect: ioredisDriver(require('ioredis'), {}) },
   { name: 'node-redis 4', connect: nodeRedisDriver(require('redis4'), {}) },
-  { name: 'node-redis 6', connect: nodeRedisDriver(require('redis'), { RESP: 2, commandOptions: { timeout: 60000 } }) },
+  { name: 'node-redis 6', connect: nodeRedisDriver(require('redis'), { RESP: 2, commandOptions: { timeout: 0 } }) },
 ];
 
 const sha = (text) => require('node:crypto').createHash('sha1').update(text).digest('hex');

@@ -158,7 +158,9 @@ def test_client(program, environment, tmp_path, record_property):
         status = "timed out"
     output = log_path.read_text(errors="replace")
     if program.endswith(".js"):
-        counts, output = tap_counts(output), without_passed_cases(output)
+        counts = tap_counts(output)
+        if counts:  # Otherwise, the passed cases show how far the program got, and how long each took.
+            output = without_passed_cases(output)
     else:
         counts = last_line_counts(output)
     passed, failed, skipped = counts or (0, 0, 0)
