@@ -365,7 +365,7 @@ static enum kw_txn_locking locking(void *ctx, const char **reason) {
 }
 
 static struct kw_txn_options new_options(void) {
-    struct kw_txn_options options = {.cluster = {known_shard_of, locking, NULL},
+    struct kw_txn_options options = {.cluster = {.shard_of = known_shard_of, .locking = locking},
                                      .hop_script = kw_lua_hop_script(),
                                      .read_script = kw_lua_read_script(),
                                      .timeout_us = 2000ULL * MS,
