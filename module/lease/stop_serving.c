@@ -36,6 +36,7 @@ static bool is_silent;      /* it must send none either, because it keeps a migr
 static bool closes_links;   /* the links of the cluster bus are due to be closed once */
 static uint64_t drop_ms;    /* when the slots are dropped at the latest */
 static uint64_t dropped_ms; /* when that was last done; 0 if they may have returned since */
+static kw_slot_set ceded;   /* dropped slots that were claimed with a later epoch, and unassigned for loading */
 
 /* ---- slots */
 
@@ -73,8 +74,9 @@ static bool undo_stale_claims(kw_node_table *table) {
 
 static bool restore_slots(void) {
     kw_node_table table;
-    return undo_stale_claims(&table) &&
-           kw_node_table_change("ADDSLOTSRANGE", &kw_lease_file->dropped, &table.assigned) &&
+    if (!undo_stale_claims(&table)) return false;
+    for (size_t i = 0; i < sizeof ceded.bits; i++) table.assigned.bits[i] |= ceded.bits[i];
+    return kw_node_table_change("ADDSLOTSRANGE", &kw_lease_file->dropped, &table.assigned) &&
            kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "c", "SAVECONFIG"), "save the node table");
 }
 
@@ -158,6 +160,7 @@ void kw_fence_lift(bool replica) {
     bool dropped = !kw_slots_are_empty(&kw_lease_file->dropped);
     if (dropped && !replica && !restore_slots()) return; /* repeated in the next iteration of the event loop */
     if (dropped) kw_lease_file_clear_dropped();
+    ceded = (kw_slot_set){0};
     counts.restores += dropped && !replica;
     if (kw_fenced && !replica) rm.Log(kw_context, "notice", "This primary serves its slots again.");
     kw_fenced = is_silent = false;
@@ -192,11 +195,18 @@ void kw_fence_on_peer_restore(const char *peer) {
 /*
  * After loading, the server takes the unassigned slots in which it has keys. They are dropped again at once, because a
  * former primary that loses only some of its slots deletes their keys, and it may have the better copy. Newer servers
- * also delete the keys of the slots that other nodes have, so no stale claim may remain in the table.
+ * also delete the keys of the slots that other nodes have, so no claim may remain in the table. Even one with a later
+ * epoch can be stale. Only the leader can tell, so the node does not take such a slot back by itself.
  */
 void kw_fence_on_loading(void) {
-    if (!kw_slots_are_empty(&kw_lease_file->dropped)) (void)undo_stale_claims(&(kw_node_table){0});
+    kw_node_table table;
     dropped_ms = 0;
+    if (kw_slots_are_empty(&kw_lease_file->dropped) || !undo_stale_claims(&table)) return;
+    for (size_t i = 0; i < sizeof ceded.bits; i++) {
+        table.assigned.bits[i] &= kw_lease_file->dropped.bits[i] & (uint8_t)~table.own.bits[i];
+        ceded.bits[i] |= table.assigned.bits[i];
+    }
+    (void)kw_node_table_change("DELSLOTSRANGE", &table.assigned, &table.own);
 }
 
 kw_fence_counts kw_fence_count(void) {

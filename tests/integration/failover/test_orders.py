@@ -1,8 +1,10 @@
 """Only an order changes a node's role: stale claims, manual failovers, and migrations next to a former primary."""
 
 import contextlib
+import glob
 import os
 import shutil
+import signal
 import statistics
 import subprocess
 import threading
@@ -307,6 +309,33 @@ class Claims(Base):
         self.claim()
         replica.thaw()
         self.service.start()
+        self.wait_settled(successor)
+
+    def test_a_restart_keeps_the_keys_of_slots_that_were_claimed_while_they_were_dropped(self):
+        """At startup, newer servers delete the keys of the slots that their node table gives to other nodes."""
+        successor, replica = self.lose_lease()
+        wait_until(lambda: not self.owns_slots(successor), 30, "the primary to drop its slots")
+        self.claim([successor])
+        successor.kill(signal.SIGTERM)
+        successor.start()
+        self.assertIn("db0", successor.info("keyspace"))
+        replica.thaw()
+        self.service.start()
+        self.write()
+        self.wait_settled(self.recorded_primary())
+
+    def test_a_restarted_primary_has_the_only_copy_of_slots_that_were_claimed(self):
+        successor, replica = self.lose_lease()
+        wait_until(lambda: not self.owns_slots(successor), 30, "the primary to drop its slots")
+        self.claim()
+        replica.kill()
+        shutil.rmtree(os.path.join(replica.dir, "appendonlydir"))
+        for name in glob.glob(os.path.join(replica.dir, "*.rdb")):
+            os.unlink(name)
+        successor.kill(signal.SIGTERM)
+        for process in (successor, replica, self.service):
+            process.start()
+        self.write()
         self.wait_settled(successor)
 
     def test_a_promotion_keeps_the_keys_of_slots_that_the_node_table_gives_away(self):
