@@ -75,11 +75,6 @@ void kw_parts_discard(struct kw_migration *mig) {
 
 /* ---- one part */
 
-/* A part can be repeated, so a busy node need not restart the window. */
-static bool is_late(const redisReply *reply) {
-    return kw_redis_is_error(reply, "ERR too late");
-}
-
 /*
  * The nodes take turns, so the slower one determines the size of a part and the pause after it. The time for changes
  * does not count, because a longer pause would only collect more of them.
@@ -92,9 +87,10 @@ static void record_work(struct kw_migration *mig) {
     kw_migration_record_work(mig, parts->cost / KW_MIGRATION_KEY_BYTES);
 }
 
+/* A part can be repeated, so a busy node need not restart the window. */
 static bool on_applied(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_parts *parts = &mig->parts;
-    if (!kw_migration_check_reply(mig, reply) || reply->type != REDIS_REPLY_STRING) return is_late(reply);
+    if (!kw_migration_check_reply(mig, reply) || reply->type != REDIS_REPLY_STRING) return mig->is_late;
     record_work(mig);
     kw_str_clear(&parts->ack);
     kw_str_append(&parts->ack, reply->str, reply->len);
@@ -134,7 +130,7 @@ static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_parts *parts = &mig->parts;
     if (!kw_migration_can_continue(mig, &mig->to) || parts->slot < 0) return false;
     if (!kw_migration_check_reply(mig, reply) || kw_redis_len(reply) < REPLY_FIELDS)
-        return is_late(reply) && mig->step.action != KW_MIGRATION_LOCK;
+        return mig->is_late && mig->step.action != KW_MIGRATION_LOCK;
     const redisReply *status = reply->element[STATUS];
     parts->is_ready = kw_redis_text_is(status, "ready");
     if (parts->is_ready || kw_redis_text_is(status, "more")) {

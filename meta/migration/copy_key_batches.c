@@ -53,6 +53,11 @@ void kw_migration_prepare_sending(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->from, on_setting, "EXEC");
 }
 
+/* The keys have moved, so SEND must not be repeated. */
+static bool on_expiries_fixed(struct kw_migration *mig, const redisReply *reply) {
+    return kw_migration_check_reply(mig, reply) || mig->is_late;
+}
+
 /* MIGRATE sends relative TTLs, which extends them by the transfer time. Restores the absolute expiry times. */
 static void fix_expiries(struct kw_migration *mig, const redisReply *expiries) {
     struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_fix_expiry, 0);
@@ -61,7 +66,7 @@ static void fix_expiries(struct kw_migration *mig, const redisReply *expiries) {
     for (size_t i = 0; i < expiries->elements; i++) {
         kw_node_command_arg(&call, expiries->element[i]->str, expiries->element[i]->len);
     }
-    kw_migration_send_asking(mig, &call, kw_migration_check_reply);
+    kw_migration_send_asking(mig, &call, on_expiries_fixed);
 }
 
 static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names, kw_migration_reply_fn *fn) {
@@ -111,6 +116,7 @@ static void record_failure(struct kw_migration *mig, redisReply *const *sent) {
     mig->confirmed = false;
     mig->sending.small = (struct kw_slot_set){0};
     mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
+    mig->sending.max_slots = 1; /* the source waits longer for each slot from now on */
     mig->pace.resume_us = kw_clock_us() + RETRY_US;
 }
 
@@ -151,7 +157,7 @@ static void append_login(struct kw_node_command *call, const struct kw_control_l
 
 /* Returns how long the source waits for the target. Its clients wait too, so this starts at 100 ms. */
 static unsigned migrate_ms(const struct kw_migration *mig) {
-    return mig->expire_ms / 2 - KW_MIGRATION_EXPIRE_MS / 6;
+    return mig->expire_ms - KW_MIGRATION_EXPIRE_MS * 2 / 3;
 }
 
 /* See lua/scripts/migration/send.lua for the arguments. */

@@ -35,7 +35,7 @@ struct kw_migration_peer {
 /* The steps that had to be repeated since the migration last made progress. */
 struct kw_migration_stall {
     uint64_t first_ms, last_ms; /* 0: none */
-    bool rejected;              /* the last one failed with an error reply */
+    bool rejected;              /* the last one failed with an error that needs an operator */
     char reason[KW_TOPO_HOST_MAX + 256];
 };
 
@@ -89,6 +89,7 @@ struct kw_migration {
     struct kw_migration_next step;                   /* the step in progress */
     bool busy, step_ok;                              /* step_ok: all of its replies so far were successful */
     bool step_rejected;                              /* a node has replied to this step with an error */
+    bool is_late;                                    /* the latest reply was from a script that missed its deadline */
     unsigned waiting;                                /* outstanding replies */
     void (*after_replies)(struct kw_migration *mig); /* continues the step if all of them succeed; may be NULL */
     uint64_t step_started_us, phase_started_ms;
@@ -221,7 +222,7 @@ kw_migration_reply_fn kw_migration_ignore_error;
 bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_migration_peer *peer);
 /* Reports to the pacer that the source was busy until now and sent `keys` keys. */
 void kw_migration_record_work(struct kw_migration *mig, unsigned keys);
-/* Notes why the step has to be repeated. `rejected` means that a node has replied with an error. */
+/* Notes why the step has to be repeated. `rejected` means that waiting will not help. */
 void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason);
 /* Makes the target take the window. It must have all of the keys. */
 void kw_migration_claim_slots(struct kw_migration *mig);

@@ -68,7 +68,6 @@ static void repair(struct kw_migration *mig) {
                mig->repairs.count / 2, mig->repairs.count == 2 ? "" : "s");
         struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_repair, transfer_ms);
         kw_node_command_append(&call, &mig->repairs);
-        kw_node_command_deinit(&mig->repairs);
         kw_migration_send_asking(mig, &call, kw_migration_check_reply);
     }
     kw_migration_release_failed_batch(mig);

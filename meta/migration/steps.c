@@ -1,6 +1,6 @@
 /*
  * Executes migration steps on the Redis nodes. A step fans out one or more commands, and its progress is recorded once
- * all of them have succeeded. Any failure restarts the window.
+ * all of them have succeeded. A failure restarts the window, unless a script was merely late.
  */
 #include <stdarg.h>
 #include <stdio.h>
@@ -82,12 +82,12 @@ static void record_progress(struct kw_migration *mig) {
     case KW_MIGRATION_LOCK:
     case KW_MIGRATION_SEND:
     case KW_MIGRATION_FORGET:
-    case KW_MIGRATION_CONFIRM:
-        if (mig->confirmed) kw_migration_advance(progress, action);
-        break;
     case KW_MIGRATION_UNLOCK:
+    case KW_MIGRATION_CONFIRM:
+        if (!mig->confirmed) break;
         kw_migration_advance(progress, action);
-        progress->unconfirmed |= mig->to.lagging_ms != 0;
+        if (action == KW_MIGRATION_ACCEPT) kw_node_command_deinit(&mig->repairs);
+        if (action == KW_MIGRATION_UNLOCK) progress->unconfirmed |= mig->to.lagging_ms != 0;
         break;
     case KW_MIGRATION_POLL: pause_ms = kw_atomic_poll_delay_ms(mig); break;
     case KW_MIGRATION_TAKE: progress->claimed = true; break;
@@ -125,14 +125,14 @@ static void reply_done(struct kw_migration *mig, bool ok) {
 }
 
 /* Keeps the first error of a step, because later ones are usually its consequence. */
-static void record_rejection(struct kw_migration *mig, const redisReply *error) {
+static void record_rejection(struct kw_migration *mig, const redisReply *error, bool is_transient) {
     const struct kw_probe *probe = mig->task.closing || !mig->replying ? NULL : kw_migration_probe(mig, mig->replying);
     char reason[sizeof(mig->stall.reason)];
     if (!probe || mig->step_rejected) return;
     snprintf(reason, sizeof(reason), "node %s:%u rejected a step (%.*s)", probe->host, probe->port,
              (int)kw_secret_error_len(error->str, strnlen(error->str, ERROR_LEN_MAX)), error->str);
     mig->step_rejected = true;
-    kw_migration_record_stall(mig, true, reason);
+    kw_migration_record_stall(mig, !is_transient, reason);
 }
 
 /* A node that is always busy would otherwise miss every deadline, and the keys of a locked batch would stay locked. */
@@ -144,15 +144,17 @@ bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply)
     static struct kw_log_limit limit;
     if (!kw_redis_is(reply, REDIS_REPLY_ERROR)) return reply != NULL;
     if (strstr(reply->str, "already the owner")) return true; /* the change was already made */
-    bool is_locked = kw_module_is_rejection(reply->str);
+    bool lacks_lease = kw_module_lacks_lease(reply->str, reply->len);
+    bool is_locked = !lacks_lease && kw_module_is_rejection(reply->str);
     if (is_locked || kw_redis_is_error(reply, "NOREPLICAS")) {
         mig->step_rejected = true;
         kw_migration_record_stall(mig, false, is_locked ? locked_reason : KW_MIGRATION_REPLICA_REASON);
         return false;
     }
-    if (kw_redis_is_error(reply, "ERR too late") || kw_redis_is_error(reply, "IOERR")) extend_expiry(mig);
+    mig->is_late = kw_redis_is_error(reply, "ERR too late");
+    if (mig->is_late || kw_redis_is_error(reply, "IOERR")) extend_expiry(mig);
     kw_log_limited(&limit, KW_LOG_NOTICE, "migration: A Redis node rejected a step: %.150s", reply->str);
-    record_rejection(mig, reply);
+    record_rejection(mig, reply, mig->is_late || lacks_lease || strstr(reply->str, "timeout reading"));
     return false;
 }
 
@@ -172,11 +174,21 @@ struct sent_command {
     kw_migration_reply_fn *on_reply;
 };
 
+/*
+ * A late script has done nothing, so only its step is repeated. After a restart of the window, a busy node would have
+ * to meet many deadlines in a row.
+ */
 static void on_command_reply(void *ctx, const redisReply *reply) {
     struct sent_command sent = *(struct sent_command *)ctx;
     kw_free(ctx);
-    sent.peer->migration->replying = sent.peer;
-    reply_done(sent.peer->migration, sent.on_reply(sent.peer->migration, reply));
+    struct kw_migration *mig = sent.peer->migration;
+    mig->replying = sent.peer;
+    mig->is_late = false;
+    bool ok = sent.on_reply(mig, reply);
+    bool repeats = !ok && mig->is_late && !mig->parts.is_active && mig->step.action >= KW_MIGRATION_ACCEPT &&
+                   mig->step.action <= KW_MIGRATION_CLEAR;
+    if (repeats) mig->confirmed = false;
+    reply_done(mig, ok || repeats);
 }
 
 static void send_on(struct kw_control_link *link, struct kw_migration_peer *peer, struct kw_node_command *call,
@@ -500,11 +512,11 @@ static void forget(struct kw_migration *mig) {
 }
 
 static bool on_cleared(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER;
-    mig->progress.cleared = ok && reply->integer == 0;
+    if (!kw_migration_check_reply(mig, reply) || reply->type != REDIS_REPLY_INTEGER) return false;
+    mig->progress.cleared = reply->integer == 0;
     if (!mig->progress.cleared) mig->progress.empty = false;
     mig->sending.next_slot = 0;
-    return ok;
+    return true;
 }
 
 static void clear(struct kw_migration *mig) {
