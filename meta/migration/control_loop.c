@@ -437,6 +437,8 @@ static void destroy(void *owner) {
     struct kw_migration *mig = owner;
     kw_str_deinit(&mig->sending.unreleased);
     kw_str_deinit(&mig->parts.ack);
+    kw_str_deinit(&mig->from.traffic);
+    kw_str_deinit(&mig->to.traffic);
     for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_node_command_deinit(&mig->sending.parts[i]);
     kw_node_command_deinit(&mig->repairs);
     kw_args_deinit(&mig->atomic_state.libraries);

@@ -30,6 +30,9 @@ struct kw_migration_peer {
     char replid[KW_RUN_ID_LEN + 1];  /* CONFIRM: the replication ID of `offset` */
     long long replicas;              /* CONFIRM: how many are connected */
     uint64_t lagging_ms;             /* CONFIRM: since when too few of its connected replicas keep up; or 0 */
+    struct kw_str traffic;           /* owned; "<ID BYTES>" for each replica's connection, as of `listed_ms` */
+    uint64_t listed_ms;
+    bool is_listing;
 };
 
 /* The steps that had to be repeated since the migration last made progress. */

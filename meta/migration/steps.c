@@ -4,6 +4,7 @@
  */
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -22,12 +23,96 @@ enum {
     SETTLE_POLL_MS = 5,
     LOCKED_MS = 2,           /* a transaction holds its locks for about this long */
     UNMARK_MS = 500,         /* of waiting for locks, before the rest of the window is unmarked */
+    SILENT_MS = 1500,        /* a healthy replica reports its offset every second */
     ERROR_LEN_MAX = 200,     /* bytes of an error reply */
     SETTLE_TIMEOUT_MS = 5000 /* after this, stop waiting for replicas to learn the new owner */
 };
 
 static const char locked_reason[] =
     "a cross-slot operation holds a lock in one of the slots (see `keyway-cli transactions list`)";
+
+/* ---- lost replicas */
+
+static bool is_replica_of(const struct kw_map *map, unsigned node, const struct kw_migration_peer *peer) {
+    int primary = map->nodes[node].primary_index;
+    return !map->nodes[node].primary && primary >= 0 && strcmp(map->nodes[primary].id, peer->id) == 0;
+}
+
+long long kw_migration_count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
+                                      bool only_members) {
+    const struct kw_map *map = kw_migration_map(mig);
+    long long count = 0;
+    for (unsigned i = 0; i < map->node_count; i++)
+        count += is_replica_of(map, i, peer) && (!only_members || map->nodes[i].sync != KW_SYNC_OUT);
+    return count;
+}
+
+/* Counts the silent replicas outside the in-sync set. One that hangs on a live host may still return. */
+static long long count_lost(const struct kw_migration *mig, const struct kw_migration_peer *peer, bool with_hung) {
+    const struct kw_map *map = kw_migration_map(mig);
+    long long count = 0;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        if (!is_replica_of(map, i, peer) || node->sync != KW_SYNC_OUT) continue;
+        const struct kw_probe *probe = kw_failover_probe(mig->options.failover, node->id);
+        bool is_silent = probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
+        count += is_silent && (with_hung || !probe->busy || node->failed);
+    }
+    return count;
+}
+
+/*
+ * Returns true if a wait for a replica outside the in-sync set protects keys: those that have yet to leave the source
+ * would have too few copies. Transactions and scripts wait for an open window, so automatic migrations never wait.
+ */
+static bool needs_laggard(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    bool has_keys_left = mig->op.step != KW_MIGRATION_CLAIM && !mig->progress.empty;
+    long long members = kw_migration_count_replicas(mig, peer, true), lost = count_lost(mig, peer, false);
+    return peer == &mig->to && mig->op.reason == KW_MIGRATION_REQUESTED && has_keys_left &&
+           (members == 0 || members < kw_durability_weakest(kw_migration_state(mig))) &&
+           (lost == 0 || members + lost < kw_migration_count_replicas(mig, peer, false));
+}
+
+/* Closes the connections that have sent nothing since the previous list. One that is syncing has not run REPLCONF. */
+static void on_replica_links(void *ctx, const redisReply *reply) {
+    struct kw_migration_peer *peer = ctx;
+    struct kw_migration *mig = peer->migration;
+    struct kw_str before = peer->traffic;
+    peer->traffic = (struct kw_str){0};
+    for (struct kw_arg rest = kw_arg_of(kw_redis_string(reply)); rest.len > 0 && !mig->task.closing;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        const char *bytes = memmem(line.data, line.len, " tot-net-in=", strlen(" tot-net-in="));
+        if (!bytes || !memmem(line.data, line.len, " cmd=replconf ", strlen(" cmd=replconf "))) continue;
+        char id[24];
+        snprintf(id, sizeof(id), "%lld", strtoll(line.data + strlen("id="), NULL, 10));
+        size_t at = peer->traffic.len;
+        kw_str_printf(&peer->traffic, "<%s %lld>", id, strtoll(strchr(bytes, '=') + 1, NULL, 10));
+        const char *argv[] = {"CLIENT", "KILL", "ID", id};
+        if (before.len && memmem(before.data, before.len, peer->traffic.data + at, peer->traffic.len - at))
+            (void)kw_failover_command(mig->options.failover, peer->id, NULL, NULL, KW_ARRAY_LEN(argv), argv);
+    }
+    peer->is_listing = false;
+    peer->listed_ms = kw_clock_ms();
+    kw_str_deinit(&before);
+    kw_task_unref(&mig->task);
+}
+
+/*
+ * Valkey's SETSLOT fails until every connected replica confirms it, and a dead one stays until 'repl-timeout'. The
+ * connections have no node IDs, so their traffic before the command is compared with that after it has failed. This
+ * uses the prober's link, because each further SETSLOT blocks the migration's own.
+ */
+static void list_replica_links(struct kw_migration *mig, struct kw_migration_peer *peer, bool has_failed) {
+    if (mig->task.closing || peer->is_listing || !kw_migration_is_valkey(mig, peer)) return;
+    if (!has_failed)
+        kw_str_clear(&peer->traffic);
+    else if (kw_clock_ms() - peer->listed_ms < SILENT_MS || !count_lost(mig, peer, true) || needs_laggard(mig, peer))
+        return;
+    const char *argv[] = {"CLIENT", "LIST", "TYPE", "replica"};
+    if (kw_failover_command(mig->options.failover, peer->id, on_replica_links, peer, KW_ARRAY_LEN(argv), argv)) return;
+    peer->is_listing = true;
+    mig->task.refs++;
+}
 
 /* ---- step completion */
 
@@ -147,6 +232,7 @@ bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply)
     bool lacks_lease = kw_module_lacks_lease(reply->str, reply->len);
     bool is_locked = !lacks_lease && kw_module_is_rejection(reply->str);
     if (is_locked || kw_redis_is_error(reply, "NOREPLICAS")) {
+        if (!is_locked) list_replica_links(mig, mig->replying, true);
         mig->step_rejected = true;
         kw_migration_record_stall(mig, false, is_locked ? locked_reason : KW_MIGRATION_REPLICA_REASON);
         return false;
@@ -228,6 +314,7 @@ static void set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, 
                       const char *state, const char *id, kw_migration_reply_fn *fn) {
     bool uses_lanes = peer->lanes[0] && mig->op.step != KW_MIGRATION_ATOMIC;
     unsigned count = 0;
+    if (kw_slot_set_count(slots) > 0) list_replica_links(mig, peer, false);
     for (unsigned i = 0; uses_lanes && i < KW_MIGRATION_LANES; i++) kw_control_link_cork(peer->lanes[i], true);
     for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) {
         struct kw_control_link *lane = peer->lanes[count++ % KW_MIGRATION_LANES];
@@ -389,39 +476,6 @@ static void mark(struct kw_migration *mig) {
 
 /* ---- confirming and clearing */
 
-static bool is_replica_of(const struct kw_map *map, unsigned node, const struct kw_migration_peer *peer) {
-    int primary = map->nodes[node].primary_index;
-    return !map->nodes[node].primary && primary >= 0 && strcmp(map->nodes[primary].id, peer->id) == 0;
-}
-
-long long kw_migration_count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
-                                      bool only_members) {
-    const struct kw_map *map = kw_migration_map(mig);
-    long long count = 0;
-    for (unsigned i = 0; i < map->node_count; i++)
-        count += is_replica_of(map, i, peer) && (!only_members || map->nodes[i].sync != KW_SYNC_OUT);
-    return count;
-}
-
-/* Returns true if the shard has replicas, and all of them are down and outside the in-sync set. */
-static bool has_lost_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
-    const struct kw_map *map = kw_migration_map(mig);
-    for (unsigned i = 0; i < map->node_count; i++) {
-        const struct kw_map_node *node = &map->nodes[i];
-        if (!is_replica_of(map, i, peer)) continue;
-        const struct kw_probe *probe = kw_failover_probe(mig->options.failover, node->id);
-        bool is_silent = probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
-        if (node->sync != KW_SYNC_OUT || !is_silent || (probe->busy && !node->failed)) return false;
-    }
-    return kw_migration_count_replicas(mig, peer, false) > 0;
-}
-
-/* Valkey's SETSLOT fails until every connected replica confirms it, and a dead one stays until 'repl-timeout'. */
-static void disconnect_lost_replicas(struct kw_migration *mig, struct kw_migration_peer *peer) {
-    if (mig->stall.first_ms && kw_migration_is_valkey(mig, peer) && has_lost_replicas(mig, peer))
-        kw_migration_command(mig, peer, kw_migration_ignore_error, "CLIENT KILL TYPE replica");
-}
-
 /* On the target, replicas outside the set count too, because the migrated keys would be the first to be lost. */
 static long long wanted_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     if (peer == &mig->from) return 0;
@@ -457,12 +511,10 @@ static void query_members(struct kw_migration *mig, struct kw_migration_peer *pe
 
 /*
  * Returns true if the next batch waits for a replica outside the in-sync set. Clients wait for a locked batch, so that
- * needs only the set. Their transactions and scripts also wait for an open window, so a replica that lags for longer
- * than a busy node may counts as down, and an automatic migration does not wait at all.
+ * needs only the set. A replica that lags for longer than 'busy-timeout' counts as down.
  */
 static bool awaits_laggard(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
-    return peer->lagging_ms && mig->progress.batch == KW_BATCH_NONE && mig->op.reason == KW_MIGRATION_REQUESTED &&
-           !has_lost_replicas(mig, peer) &&
+    return peer->lagging_ms && mig->progress.batch == KW_BATCH_NONE && needs_laggard(mig, peer) &&
            kw_clock_ms() - peer->lagging_ms < (uint64_t)mig->options.settings->busy_timeout_ms;
 }
 
@@ -608,8 +660,6 @@ void kw_migration_run_step(struct kw_migration *mig) {
     kw_control_link_cork(mig->from.link, true);
     kw_control_link_cork(mig->to.link, true);
     enum kw_migration_action action = mig->step.action;
-    if (action == KW_MIGRATION_BEGIN || action == KW_MIGRATION_NOTIFY) disconnect_lost_replicas(mig, &mig->from);
-    if (action == KW_MIGRATION_BEGIN || action == KW_MIGRATION_TAKE) disconnect_lost_replicas(mig, &mig->to);
     mig->parts.is_active = mig->progress.copy != KW_COPY_NONE &&
                            (action == KW_MIGRATION_COPY || action == KW_MIGRATION_LOCK || action == KW_MIGRATION_SEND);
     switch (mig->parts.is_active ? KW_MIGRATION_COPY : action) {
