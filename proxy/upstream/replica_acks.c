@@ -76,7 +76,7 @@ static void finish_check(struct kw_link *link, size_t count, const char *doubt) 
     if (doubt[0]) {
         /* The node may have become a replica. Close the link, so that unsent requests are rerouted. */
         kw_link_close(link, "the node did not report the replication status of recent writes");
-    } else if (link->out.bytes) {
+    } else if (link->out.bytes || confirm->due_us) { /* the next batch may have been sent already */
         kw_link_mark_dirty(link);
     }
 }

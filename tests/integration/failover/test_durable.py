@@ -93,6 +93,20 @@ class Acknowledged(Base):
         self.assertError(c("BLPOP", key, 0), "WRONGTYPE")
         self.assertError(c("EVAL", "return redis.error_reply('NO')", 1, key), "ERR NO")
 
+    @pytest.mark.core
+    def test_write_that_is_sent_with_the_rest_of_a_large_batch(self):
+        """It follows that batch's WAIT, so it needs another one, although nothing is left to send."""
+        large, small, primary = self.client(), self.client(timeout=10), self.cluster.primary_of(0)
+        key = self.key("k")
+        self.wait_writable()
+        primary.freeze()
+        large.cmd("HDEL", key, *[b"x" * 70000] * 300)
+        harness.wait_until(lambda: b"cmd=hdel" in small.ok("CLIENT", "LIST"), 10, "the proxy to send the batch")
+        small.cmd("INCR", key)
+        self.client().ok("PING")  # the only worker has now read INCR
+        primary.thaw()
+        self.assertEqual((large.read(), small.read()), (0, 1))
+
     def test_a_rejection_needs_no_replica(self):
         c, key = self.client(), self.key("k")
         self.wait_writable()
