@@ -96,6 +96,7 @@ struct kw_migration {
     unsigned waiting;                                /* outstanding replies */
     void (*after_replies)(struct kw_migration *mig); /* continues the step if all of them succeed; may be NULL */
     uint64_t step_started_us, phase_started_ms;
+    uint64_t replied_ms;     /* when all outstanding commands last succeeded */
     unsigned expire_ms;      /* of its scripts; never shrinks during an operation */
     unsigned long long keys; /* migrated so far in this window */
     unsigned slot_us;        /* how long TAKE blocks the target per slot, as a moving average; 0: unknown */

@@ -188,9 +188,28 @@ static void record_progress(struct kw_migration *mig) {
     kw_migration_step_done(mig, pause_ms);
 }
 
+static void reply_done(struct kw_migration *mig, bool ok);
+
+static void on_leadership_checked(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
+    reply_done(ctx, code == 0);
+}
+
+/*
+ * After a long gap, this process may have been paused, and another leader may have unlocked the batch. A repair
+ * would get a fresh deadline, and delete live keys. Returns true if the step waits for a quorum first.
+ */
+static bool check_leadership(struct kw_migration *mig) {
+    uint64_t before_ms = mig->replied_ms;
+    mig->replied_ms = kw_clock_ms();
+    if (mig->replied_ms - before_ms < KW_MIGRATION_EXPIRE_MAX_MS) return false;
+    mig->step_ok = kw_raft_node_read(mig->options.raft_node, on_leadership_checked, mig) == 0;
+    return mig->step_ok;
+}
+
 static void reply_done(struct kw_migration *mig, bool ok) {
     KW_ASSERT(mig->waiting > 0);
     mig->step_ok = mig->step_ok && ok;
+    if (mig->waiting == 1 && mig->step_ok && !mig->task.closing && check_leadership(mig)) return;
     void (*next)(struct kw_migration *) = mig->waiting == 1 ? mig->after_replies : NULL;
     if (next) {
         mig->after_replies = NULL;
