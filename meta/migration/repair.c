@@ -74,12 +74,13 @@ static void repair(struct kw_migration *mig) {
 }
 
 /*
- * Opens the slots and repairs lost keys in one write, so that no client command runs in between. Valkey serves clients
- * while each SETSLOT waits for its replicas, and a script behind those could miss its deadline every time.
+ * A script that is pipelined after the SETSLOT commands could miss its deadline every time. Without the module's locks,
+ * however, only that keeps clients from running in between. Valkey serves them during each SETSLOT anyway.
  */
 static void import_and_repair(struct kw_migration *mig) {
+    const struct kw_probe *source = kw_migration_probe(mig, &mig->from);
     kw_migration_set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
-    if (kw_migration_is_valkey(mig, &mig->to))
+    if ((source && source->info.has_module) || kw_migration_is_valkey(mig, &mig->to))
         mig->after_replies = repair;
     else
         repair(mig);
