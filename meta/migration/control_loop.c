@@ -440,6 +440,7 @@ static void destroy(void *owner) {
     kw_str_deinit(&mig->from.traffic);
     kw_str_deinit(&mig->to.traffic);
     for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_node_command_deinit(&mig->sending.parts[i]);
+    kw_node_command_deinit(&mig->sending.expiries);
     kw_node_command_deinit(&mig->repairs);
     kw_args_deinit(&mig->atomic_state.libraries);
     kw_args_deinit(&mig->atomic_state.latest);

@@ -53,20 +53,29 @@ void kw_migration_prepare_sending(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->from, on_setting, "EXEC");
 }
 
-/* The keys have moved, so SEND must not be repeated. */
+static kw_migration_reply_fn on_expiries_fixed;
+
+static void send_expiries(struct kw_migration *mig) {
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_fix_expiry, 0);
+    kw_node_command_append(&call, &mig->sending.expiries);
+    kw_migration_send_asking(mig, &call, on_expiries_fixed);
+}
+
+/* The keys have moved, so only this script is repeated. A failover or a new leader resets `batch`, which stops that. */
 static bool on_expiries_fixed(struct kw_migration *mig, const redisReply *reply) {
-    return kw_migration_check_reply(mig, reply) || mig->is_late;
+    bool ok = kw_migration_check_reply(mig, reply);
+    if (mig->is_late && mig->progress.batch == KW_BATCH_LOCKED) mig->after_replies = send_expiries;
+    return ok || mig->is_late;
 }
 
 /* MIGRATE sends relative TTLs, which extends them by the transfer time. Restores the absolute expiry times. */
 static void fix_expiries(struct kw_migration *mig, const redisReply *expiries) {
-    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_fix_expiry, 0);
-    kw_node_command_number(&call,
-                           (long long)((kw_clock_us() - mig->step_started_us) / 1000) + 2); /* both nodes round */
-    for (size_t i = 0; i < expiries->elements; i++) {
-        kw_node_command_arg(&call, expiries->element[i]->str, expiries->element[i]->len);
-    }
-    kw_migration_send_asking(mig, &call, on_expiries_fixed);
+    struct kw_node_command *args = &mig->sending.expiries;
+    kw_node_command_deinit(args);
+    kw_node_command_number(args, (long long)((kw_clock_us() - mig->step_started_us) / 1000) + 2); /* both nodes round */
+    for (size_t i = 0; i < expiries->elements; i++)
+        kw_node_command_arg(args, expiries->element[i]->str, expiries->element[i]->len);
+    send_expiries(mig);
 }
 
 static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names, kw_migration_reply_fn *fn) {

@@ -60,6 +60,8 @@ struct kw_migration_sending {
     /* Owned; the arguments of each SEND of that batch: for each slot, the number of keys and their names. */
     struct kw_node_command parts[KW_MIGRATION_BATCH_PARTS];
     unsigned part_count, parts_sent;
+    /* Owned; the arguments of fix_expiry.lua for the latest SEND. */
+    struct kw_node_command expiries;
     struct kw_slot_set small; /* from MEASURE: slots whose keys are all at most KW_MIGRATION_KEY_BYTES */
     struct kw_slot_set batch; /* the slots of the batch in flight */
     struct kw_str unreleased; /* owned; the keys of a failed batch whose notifications are still held back */
