@@ -178,6 +178,7 @@ static bool record_next(struct kw_migration *mig) {
             next.large_bytes = mig->progress.large_bytes;
             break;
         }
+        kw_migration_adapt_window(mig);
         kw_migration_op_transition(&next, KW_MIGRATION_CLAIM);
         next.keys += mig->keys;
         break;
@@ -387,6 +388,7 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
     if (before.step == KW_MIGRATION_ENDED) kw_pace_begin(&mig->pace, kw_clock_us());
     if (mig->op.step == KW_MIGRATION_ENDED) {
         mig->atomic_state.failures = 0;
+        mig->timely_slots = 0;
         mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
     }
     if (!is_unaffected(mig, &before)) {

@@ -251,7 +251,6 @@ static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
         mig->progress.copy = KW_COPY_RUNNING;
     }
     kw_migration_record_work(mig, 0);
-    if (!mig->confirmed) adapt_slot_count(mig);
     return true;
 }
 
@@ -269,8 +268,9 @@ void kw_migration_lock_batch(struct kw_migration *mig) {
     kw_node_command_number(&call, mig->op.large_bytes > LARGE_BYTES ? (long long)mig->op.large_bytes : LARGE_BYTES);
     kw_node_command_number(&call, kw_migration_max_bytes(mig));
     kw_node_command_number(&call, kw_parts_are_supported(mig));
+    kw_node_command_number(&call, (long long)sending->max_slots * KW_MIGRATION_BATCH_PARTS);
     unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);
-    for (unsigned i = 0; i < sending->max_slots * KW_MIGRATION_BATCH_PARTS && slot < KW_SLOT_COUNT; i++) {
+    for (unsigned i = 0; i < BATCH_SLOTS_MAX * KW_MIGRATION_BATCH_PARTS && slot < KW_SLOT_COUNT; i++) {
         kw_node_command_number(&call, slot);
         kw_node_command_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
         kw_node_command_number(&call, sizes_valid && kw_slot_set_has(&sending->small, slot));

@@ -102,6 +102,7 @@ struct kw_migration {
     unsigned expire_ms;      /* of its scripts; never shrinks during an operation */
     unsigned long long keys; /* migrated so far in this window */
     unsigned slot_us;        /* how long TAKE blocks the target per slot, as a moving average; 0: unknown */
+    unsigned timely_slots;   /* how many slots a window can have and still close in time; 0: unknown */
     struct kw_pace pace;
     struct kw_migration_sending sending;
     struct kw_migration_parts parts;
@@ -245,6 +246,8 @@ struct kw_topo_view *kw_migration_parse_view(const redisReply *reply);
 
 /* MEASURE (window_selection.c). */
 void kw_migration_measure(struct kw_migration *mig);
+/* Sizes the next window by how long this one took. Call it when the last key has left the source. */
+void kw_migration_adapt_window(struct kw_migration *mig);
 /* LOCK, SEND and UNLOCK, and their preparation during BEGIN (copy_key_batches.c). */
 void kw_migration_lock_batch(struct kw_migration *mig);
 void kw_migration_send_keys(struct kw_migration *mig);

@@ -1,15 +1,18 @@
 /*
  * MEASURE: selects the slots of the next window. Slots are measured in chunks, because measuring blocks the node. A
- * larger window needs fewer records, but clients are redirected for migrated keys until it completes.
+ * larger window needs fewer records, but transactions and scripts wait until it completes.
  */
 #include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "meta/migration/internal.h"
 
 enum {
-    SLOTS_MIN = 32,
+    OPEN_GOAL_MS = 1000, /* a twentieth of the default 'request-timeout' */
+    SLOTS_MIN = 16,      /* a smaller window would hardly close sooner */
+    SLOTS_FIRST = 32,
     SLOTS_MAX = 256,
     SLOTS_VALKEY = 128, /* Valkey waits for its replicas on each SETSLOT */
     KEYS_MAX = 5000,
@@ -39,6 +42,16 @@ static unsigned max_slots_at_once(const struct kw_migration *mig) {
     return owned > 1 ? owned - 1 : 1;
 }
 
+static unsigned clamp(uint64_t value, unsigned min, unsigned max) {
+    return value < min ? min : value > max ? max : (unsigned)value;
+}
+
+/* Windows grow gradually, because the speed of a busy host varies. */
+void kw_migration_adapt_window(struct kw_migration *mig) {
+    uint64_t slots = kw_slot_set_count(&mig->op.window), took_ms = kw_clock_ms() - mig->phase_started_ms + 1;
+    mig->timely_slots = clamp(slots * OPEN_GOAL_MS / took_ms, SLOTS_MIN, clamp(slots * 5 / 4, SLOTS_FIRST, SLOTS_MAX));
+}
+
 /* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
 static unsigned max_slots(const struct kw_migration *mig) {
     unsigned share = (unsigned)mig->options.settings->migration.share_percent;
@@ -46,10 +59,11 @@ static unsigned max_slots(const struct kw_migration *mig) {
         unsigned limit = max_slots_at_once(mig);
         return share * share < limit ? share * share : limit;
     }
-    if (kw_migration_is_valkey(mig, &mig->to)) return SLOTS_VALKEY;
+    if (!mig->timely_slots) return SLOTS_FIRST;
     /* Redis runs a step's SETSLOT commands without a break. On 7.0, the module reads INFO twice for each of them. */
     long long slots = mig->slot_us ? mig->options.settings->migration.max_block_ms * 1000 / mig->slot_us : 0;
-    return slots < SLOTS_MIN ? SLOTS_MIN : slots > SLOTS_MAX ? SLOTS_MAX : (unsigned)slots;
+    if (kw_migration_is_valkey(mig, &mig->to)) slots = SLOTS_VALKEY;
+    return clamp(mig->timely_slots, SLOTS_MIN, clamp((uint64_t)slots, SLOTS_FIRST, SLOTS_MAX));
 }
 
 /* Estimates from the source's average key how many keys fit in an atomic window, and in the target's free memory. */

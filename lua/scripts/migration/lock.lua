@@ -9,7 +9,8 @@
 local backup, has_module = ARGV[2], ARGV[3] == '1'
 local max_keys, max_bytes, allowed_bytes = tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6])
 local large_bytes, has_parts = tonumber(ARGV[7]), ARGV[8] == '1'
-local FIRST_SLOT = 9 -- each slot is followed by its hash tag, and by 1 if all of its keys are known to be small
+local max_slots = tonumber(ARGV[9]) -- empty slots do not count
+local FIRST_SLOT = 10 -- each slot is followed by its hash tag, and by 1 if all of its keys are known to be small
 
 local key_count, bytes, too_large, largest, slots, batch = 0, 0, 0, 0, {}, {}
 local size_of, needs_parts = key_measurer(has_parts and large_bytes or allowed_bytes, math.huge), false
@@ -90,7 +91,7 @@ while ARGV[index] do
     break
   end
   index = index + 3
-  if key_count >= max_keys then
+  if key_count >= max_keys or #slots >= max_slots then
     break
   end
 end
