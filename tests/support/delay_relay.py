@@ -24,6 +24,9 @@ class DelayRelay:
         """Clears `is_open` when `text` next arrives."""
         self.trigger = text
 
+    def delay_of(self, data):
+        return self.seconds
+
     def accept(self):
         while True:
             try:
@@ -41,7 +44,7 @@ class DelayRelay:
         """Queues each chunk with the time when it is due. An empty chunk ends the stream."""
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
-                chunks.put((time.monotonic() + self.seconds, data))
+                chunks.put((time.monotonic() + self.delay_of(data), data))
         chunks.put((0, b""))
 
     def send(self, target, chunks):
