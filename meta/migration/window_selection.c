@@ -10,8 +10,8 @@
 #include "meta/migration/internal.h"
 
 enum {
-    OPEN_GOAL_MS = 1000, /* a twentieth of the default 'request-timeout' */
-    SLOTS_MIN = 16,      /* a smaller window would hardly close sooner */
+    OPEN_GOAL_MS = 2000, /* a tenth of the default 'request-timeout' */
+    SLOTS_MIN = 24,      /* a smaller window would hardly close sooner */
     SLOTS_FIRST = 32,
     SLOTS_MAX = 256,
     SLOTS_VALKEY = 128, /* Valkey waits for its replicas on each SETSLOT */

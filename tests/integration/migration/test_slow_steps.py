@@ -91,7 +91,7 @@ class SlowSteps(harness.ProxyTest):
     @pytest.mark.core
     def test_a_slow_window_is_followed_by_a_smaller_one(self):
         """Transactions wait for the whole window."""
-        sizes = self.migrate("c", {IMPORT: itertools.repeat(LATE_S)}, slots=64)
+        sizes = self.migrate("c", {IMPORT: itertools.repeat(LATE_S), FIX_EXPIRY: [LATE_S]}, slots=64)
         self.assertLess(max(sizes[1:]), sizes[0])
 
     def test_slow_setslot_does_not_make_every_repair_late(self):
