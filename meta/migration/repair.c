@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/random.h"
+#include "meta/failover/migration_handover.h"
 #include "meta/migration/internal.h"
 
 enum { LARGE_REPAIR_BYTES = 4 << 20 }; /* more than this may not arrive before the usual deadline */
@@ -28,17 +29,23 @@ static bool on_begun(struct kw_migration *mig, const redisReply *reply) {
     return ok;
 }
 
+static bool is_former_source(const struct kw_migration *mig, const char *id) {
+    const struct kw_map *map = kw_migration_map(mig);
+    return strcmp(id, mig->from.id) != 0 && kw_handover_primary(map, id) == kw_map_find(map, mig->from.id);
+}
+
 /*
- * A node that has just joined may not know a slot's owner. It would reject clients there, and never learn the owner
- * once it imports the slot, so assign the owner explicitly.
+ * A node rejects commands in a slot without an owner, and never learns the owner of a slot that it imports. The owner
+ * is missing if the node has just joined, or once a former primary of the source returns as a replica.
  */
 static bool on_owners(struct kw_migration *mig, const redisReply *reply) {
-    struct kw_topo_view *view = kw_migration_parse_view(reply);
+    struct kw_topo_view *view = kw_migration_can_continue(mig, &mig->to) ? kw_migration_parse_view(reply) : NULL;
     const struct kw_slot_set *window = &mig->op.window;
     struct kw_slot_set unknown = {0};
     if (!view) return false;
     for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
-        if (!kw_topo_view_owner(view, slot)) kw_slot_set_add(&unknown, slot);
+        const char *owner = kw_topo_view_owner(view, slot);
+        if (!owner || is_former_source(mig, owner)) kw_slot_set_add(&unknown, slot);
     }
     kw_migration_set_slots(mig, &mig->to, &unknown, "NODE", mig->from.id);
     kw_topo_view_free(view);

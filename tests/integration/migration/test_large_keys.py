@@ -319,6 +319,21 @@ class Interruptions(Base):
         self.stop_before_rename()
         self.crash(self.target)
 
+    @pytest.mark.core
+    def test_the_target_learns_the_new_primary_of_the_source(self):
+        """Otherwise, the slot has no owner there once the former primary returns, and every part is rejected."""
+        (replica,) = self.cluster.replicas_of(self.source)
+        self.stop_before_rename()
+        self.source.kill()
+
+        def owners():
+            return [primary[2].decode() for first, last, primary, *_ in self.target("CLUSTER", "SLOTS") if first <= SLOT <= last]
+
+        wait_until(lambda: owners() == [replica.id], 30, "the target to learn the owner")
+        self.source.start()
+        self.target("ACL", "SETUSER", self.target.user, "+rename")
+        self.finish()
+
     def test_the_source_crashes_after_deleting_the_keys(self):
         self.stop_before_rename()
         self.source.freeze()
