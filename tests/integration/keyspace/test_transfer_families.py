@@ -340,21 +340,6 @@ class Import(TransferTest):
         resume(0)
         self.assertEqual(self.c("GET", "a"), b"2")
 
-    def test_every_kind_of_write_to_a_numbered_database_prevents_resuming(self):
-        self.proxy = harness.Proxy(self.cluster, {"databases-spread": "5"})
-        self.addCleanup(self.proxy.stop)
-        c = self.enterContext(self.proxy.client(timeout=60))
-        self.other("MSET", "a", 1, "b", 1)
-        for database in (3, 5):
-            args = ("import", "--no-follow", "--into", database)
-            c.ok("SELECT", database)
-            for write in (("SETRANGE", "a", 0, 7), ("EVAL", "return redis.call('SET', KEYS[1], 7)", 1, "a"), ("DEL", "a")):
-                self.finish(self.start(*args, "--overwrite"))
-                c.ok(*write)
-                self.other("SET", "a", 2)
-                self.assertIn("could replace newer data", self.finish(self.start(*args), 1))
-                self.assertIn(c("GET", "a"), (b"7", None))
-
     def test_queue_that_fits_on_no_shard(self):
         limit = 40 << 20
         for node in self.cluster.nodes:
@@ -393,6 +378,25 @@ class Import(TransferTest):
         self.assertRegex(self.finish(self.start("import", "--no-follow")), "0 of 1 created. First error: .*'bull:mail'.*family-learning")
         self.assertEqual(self.families(), [])
         self.assert_equal()
+
+
+class ImportIntoSpreadDatabase(TransferTest):
+    """The shards record 'databases-spread', so this needs its own cluster."""
+
+    def test_every_kind_of_write_to_a_numbered_database_prevents_resuming(self):
+        self.proxy = harness.Proxy(self.cluster, {"databases-spread": "5"})
+        self.addCleanup(self.proxy.stop)
+        c = self.enterContext(self.proxy.client(timeout=60))
+        self.other("MSET", "a", 1, "b", 1)
+        for database in (3, 5):
+            args = ("import", "--no-follow", "--into", database)
+            c.ok("SELECT", database)
+            for write in (("SETRANGE", "a", 0, 7), ("EVAL", "return redis.call('SET', KEYS[1], 7)", 1, "a"), ("DEL", "a")):
+                self.finish(self.start(*args, "--overwrite"))
+                c.ok(*write)
+                self.other("SET", "a", 2)
+                self.assertIn("could replace newer data", self.finish(self.start(*args), 1))
+                self.assertIn(c("GET", "a"), (b"7", None))
 
 
 class Reports(TransferTest):
