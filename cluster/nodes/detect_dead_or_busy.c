@@ -62,7 +62,7 @@ struct monitor {
     bool checking_access;
     bool rejected; /* the node rejected the last connection attempt, so it is alive */
     bool refused;
-    bool identified; /* the current connection's reply to CLUSTER MYID was conclusive */
+    bool identified; /* the node's ID has been checked on the current connection */
     bool displaced;  /* a node with another ID has responded at the address */
     bool wanted;
 };
@@ -236,12 +236,21 @@ static void store_info(struct monitor *monitor, const struct kw_node_info *info,
     if (probe->clock_ahead_us < lowest_us || probe->clock_ahead_us > highest_us) probe->clock_ahead_us = lowest_us;
 }
 
+static void check_id(struct monitor *monitor, const char *id) {
+    monitor->identified = true;
+    monitor->displaced = id && strncmp(id, monitor->probe.id, KW_RUN_ID_LEN) != 0;
+    if (monitor->displaced) monitor->probe.info_ms = 0;
+}
+
 static void on_info(void *ctx, const redisReply *reply) {
     struct info_request *info_request = ctx;
     struct monitor *monitor = info_request->monitor;
     struct kw_node_info info;
     if (info_request->wanted) monitor->probe.queried_ms = 0;
     if (reply) record_reply(monitor);
+    /* A loading node rejects CLUSTER MYID, but would accept another node's lease grant. */
+    const char *id = monitor->identified ? NULL : kw_redis_info_find(kw_redis_string(reply), "keyway_node_id");
+    if (id) check_id(monitor, id);
     bool valid = reply && !monitor->displaced && reply->type == REDIS_REPLY_STRING &&
                  kw_node_info_parse(&info, reply->str, reply->len);
     bool notify = valid && (info_request->wanted || info.lease != monitor->probe.info.lease);
@@ -253,11 +262,8 @@ static void on_info(void *ctx, const redisReply *reply) {
 
 /* A node that denies the command gets the benefit of the doubt. */
 static void on_id(void *ctx, const redisReply *reply) {
-    struct monitor *monitor = ctx;
     if (!reply || kw_redis_is_error(reply, "LOADING ") || kw_redis_is_error(reply, "BUSY ")) return;
-    monitor->identified = true;
-    monitor->displaced = reply->type == REDIS_REPLY_STRING && strcmp(reply->str, monitor->probe.id) != 0;
-    if (monitor->displaced) monitor->probe.info_ms = 0;
+    check_id(ctx, reply->type == REDIS_REPLY_STRING ? reply->str : NULL);
 }
 
 static void send_info(struct monitor *monitor, bool wanted) {

@@ -419,6 +419,7 @@ void kw_lease_print_info(rm_info_context *info) {
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
     rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count().fences);
     rm.InfoAddFieldLongLong(info, "lease_unsaved", kw_lease_file_is_unsaved());
+    rm.InfoAddFieldCString(info, "node_id", kw_node_own_id()); /* CLUSTER MYID fails while the node is loading */
     rm.InfoAddFieldLongLong(info, "order_term", (long long)rule.order.term);
     if (rule.order.term) rm.InfoAddFieldCString(info, "order_primary", rule.order.primary.bytes);
     if (kw_node_primary_id()[0]) rm.InfoAddFieldCString(info, "followed_primary", kw_node_primary_id());

@@ -9,6 +9,8 @@ import signal
 import subprocess
 import unittest
 
+import pytest
+
 import harness
 from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
@@ -106,29 +108,55 @@ class TestWithMetadataService(harness.ProxyTest):
         self.wait_recovered()
 
 
+def ordered_primary(node):
+    return node.info("keyway").get("keyway_order_primary")
+
+
 class TestAddressOfAReplacedPrimary(unittest.TestCase):
+    """`stranger` is a replica of `own`. It takes the address of `old`, the former primary of another shard."""
+
+    def setUp(self):
+        cluster = self.cluster = harness.Cluster(2, 1, 60000)
+        self.addCleanup(cluster.stop)
+        self.meta = MetaCluster(1, {"cluster-nodes": " ".join(cluster.addresses())})
+        self.addCleanup(self.meta.close)
+        self.meta.attach(cluster)
+        self.meta.wait_in_sync()
+        replicas = [node for node in cluster.nodes if node.info("replication")["role"] == "slave"]
+        wait_until(lambda: all(map(ordered_primary, replicas)), 30, "the orders")
+        # A node accepts only an order with a later term.
+        self.stranger, self.successor = sorted(replicas, key=lambda node: int(node.info("keyway")["keyway_order_term"]))
+        self.own, self.old = (cluster.by_id(ordered_primary(node)) for node in (self.stranger, self.successor))
+        self.old.kill()
+        wait_until(lambda: ordered_primary(self.successor) == self.successor.id, 30, "the failover")
+
+    def stop_and_move(self):
+        self.stranger.kill(signal.SIGTERM)
+        self.stranger.port, self.stranger.bus_port = self.old.port, self.old.bus_port
+
+    @pytest.mark.core
+    def test_loading_node_does_not_get_the_order_of_another_shard(self):
+        """It would replace its keys with those of that shard, and never return to its own."""
+        tag = self.cluster.tag(self.cluster.nodes.index(self.own))
+        with self.own.client() as c:
+            c.pipeline([("SET", "{%s}%d" % (tag, i), os.urandom(1024)) for i in range(400)] + [("WAIT", 1, 0)])
+        self.stranger("SAVE")
+        self.stop_and_move()
+        self.stranger.config.update({"appendonly": "no", "key-load-delay": 10000, "loading-process-events-interval-bytes": 1024})
+        self.stranger.start()
+        wait_until(lambda: self.stranger.info("persistence")["loading"] == "0", 60, "the node to load its keys")
+        self.assertEqual(ordered_primary(self.stranger), self.own.id)
+        self.assertEqual(self.stranger("DBSIZE"), 400)
+
     def test_node_of_another_shard_ignores_the_successor(self):
         """The successor keeps sending its order to the old address, until a reply shows that another node has it."""
-        cluster = harness.Cluster(2, 1, 60000)
-        self.addCleanup(cluster.stop)
-        meta = MetaCluster(1, {"cluster-nodes": " ".join(cluster.addresses())})
-        self.addCleanup(meta.close)
-        meta.attach(cluster)
-
-        def ordered_primary(node):
-            return node.info("keyway").get("keyway_order_primary")
+        successor, stranger = self.successor, self.stranger
 
         def sent():
             return int(re.search(rb"module_sent:(\d+)", successor("CLUSTER", "INFO"))[1])
 
-        successor, stranger = [node for node in cluster.nodes if node.info("replication")["role"] == "slave"]
-        meta.wait_in_sync(successor)
-        old, own = (cluster.by_id(wait_until(lambda n=n: ordered_primary(n), 30, "the order")) for n in (successor, stranger))
-        old.kill()
-        wait_until(lambda: ordered_primary(successor) == successor.id, 30, "the failover")
-        meta.nodes[0].terminate()
-        stranger.kill(signal.SIGTERM)
-        stranger.port, stranger.bus_port = old.port, old.bus_port
+        self.meta.nodes[0].terminate()
+        self.stop_and_move()
         successor.freeze()
         stranger.start()
         stranger.freeze()
@@ -137,7 +165,7 @@ class TestAddressOfAReplacedPrimary(unittest.TestCase):
         wait_until(lambda: sent() > before + 10, 30, "the successor to send its order")
         stranger.thaw()
         wait_until(lambda: b"noaddr" in successor("CLUSTER", "NODES"), 30, "the successor to notice")
-        self.assertEqual(ordered_primary(stranger), own.id)
+        self.assertEqual(ordered_primary(stranger), self.own.id)
 
 
 class TestSwappedPrimaries(unittest.TestCase):
