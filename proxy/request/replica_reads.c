@@ -105,8 +105,8 @@ static struct kw_node *pick_replica(struct kw_node *primary, int read_from, cons
 static void on_families(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
     bool has_them = text[0] == '*' && text[1] == '3';
     /* Without the module, no key has moved. */
-    if (has_them || kw_starts_with(text, len, "-ERR unknown command")) link->families_serial = link->families_asked;
-    link->families_asked = 0;
+    if (has_them || kw_starts_with(text, len, "-ERR unknown command")) link->families.serial = link->families.asked;
+    link->families.asked = 0;
 }
 
 /*
@@ -116,10 +116,10 @@ static void on_families(struct kw_link *link, struct kw_request *req KW_UNUSED, 
 static bool has_families(struct kw_link *link) {
     static const struct kw_reply_handler handler = {.reply = on_families};
     uint64_t serial = link->worker->keyspace.families_serial;
-    if (link->families_serial >= serial) return true;
-    if (!link->families_asked &&
+    if (link->families.serial >= serial) return true;
+    if (!link->families.asked &&
         kw_link_send_command(link, &handler, "KW.FAMILIES %llu", (unsigned long long)serial - 1) == 0)
-        link->families_asked = serial;
+        link->families.asked = serial;
     return false;
 }
 

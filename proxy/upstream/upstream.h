@@ -155,6 +155,12 @@ enum kw_link_state {
 
 enum kw_touch_mode { KW_TOUCH_DEFAULT, KW_TOUCH_DISABLED, KW_TOUCH_UNKNOWN };
 
+/* See request/replica_reads.c. */
+struct kw_link_families {
+    uint64_t serial; /* a replica has at least these key families */
+    uint64_t asked;  /* the serial that is being checked, or 0 */
+};
+
 struct kw_link {
     struct kw_stream stream;
     struct kw_worker *worker;
@@ -185,8 +191,7 @@ struct kw_link {
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
     uint32_t run;                      /* identifies the node's process; 0: unknown. See node_history.h */
     uint32_t identity;                 /* the start of the ID of the node that has the address; 0: unknown */
-    uint64_t families_serial;          /* a replica has at least these key families; see request/replica_reads.c */
-    uint64_t families_asked;           /* the serial that is being checked, or 0 */
+    struct kw_link_families families;
     uint64_t connect_deadline_us;
     TAILQ_ENTRY(kw_link) queued_entry; /* in node->handshakes.waiting while it is QUEUED */
     uint64_t last_read_us;
