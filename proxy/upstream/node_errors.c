@@ -116,7 +116,7 @@ bool kw_node_outage_record(struct kw_node *node, const char *text, size_t len) {
         if (kw_starts_with(text, len, causes[i].prefix)) cause = causes[i].cause;
     }
     /* A node without a lease drops its slots, so its CLUSTERDOWN is only a symptom. */
-    if (recent_cause(node) != no_lease || !kw_resp_is_error(text, len, "CLUSTERDOWN"))
+    if (cause == no_lease || recent_cause(node) != no_lease || !kw_resp_is_error(text, len, "CLUSTERDOWN"))
         node->outage = (struct kw_node_outage){cause, kw_worker_now_us(node->worker)};
     return cause != NULL;
 }

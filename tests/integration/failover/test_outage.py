@@ -139,6 +139,15 @@ class OneError(Base):
         for proxy, command in ((self.proxy, "WATCH"), (self.durable, "GET")):
             self.assertError(self.connect(proxy)(command, self.key), OUTAGE + "node %s has no lease" % self.primary.addr)
 
+    def test_the_cause_does_not_expire_between_two_attempts(self):
+        """A proxy remembers a rejection for 500 ms, so these requests time out around then."""
+        clients = [self.connect(self.new_proxy({"request-timeout": ms})) for ms in range(480, 580, 20)]
+        self.lose_lease()
+        wait_until(lambda: b"slots_assigned:16384" not in self.primary("CLUSTER", "INFO"), 30, "dropped slots")
+        for worker in [harness.Worker(lambda c: [c("WATCH", self.key) for _ in range(15)], c) for c in clients]:
+            for reply in worker.finish(60):
+                self.assertError(reply, OUTAGE + "node %s has no lease" % self.primary.addr)
+
     def test_a_restarted_primary_that_waits(self):
         self.service.kill()
         self.replica.freeze()
