@@ -249,5 +249,8 @@ struct kw_str kw_txn_sample_request(const uint16_t *slots, size_t count);
 /* Returns the request of a step that visits all locks of a node, such as "list" or "retry". The caller frees it. */
 struct kw_str kw_txn_node_request(const char *step, const char *id);
 
+/* Returns true for an error with which a node refused to start a step. Any other error may follow partial work. */
+bool kw_txn_is_rejection(const char *reply, size_t len);
+
 /* Returns true for an error that means that the node ran nothing and a retry may succeed. */
 bool kw_txn_is_transient_error(const char *reply, size_t len);

@@ -19,6 +19,11 @@ const char *kw_txn_lock_failure(enum kw_txn_status status) {
                  "was changed. Add 'loadmodule' for keyway.so to the nodes, or give the keys a common hash tag.";
 }
 
+bool kw_txn_is_rejection(const char *reply, size_t len) {
+    return kw_starts_with(reply, len, "-") && !memmem(reply, len, "script: ", 8) &&
+           !kw_starts_with(reply, len, "-ERR A step ");
+}
+
 bool kw_txn_is_transient_error(const char *reply, size_t len) {
     static const char *const prefixes[] = {"-BUSY ",       "-LOADING ",  "-READONLY ", "-CLUSTERDOWN ",
                                            "-MASTERDOWN ", "-TRYAGAIN ", "-MOVED ",    "-ASK "};
@@ -274,9 +279,7 @@ static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
 static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *reply) {
     if (!txn->attempt.committed && kw_starts_with(reply->data, reply->len, "-ERR unknown command 'KW."))
         return KW_STATUS_NOMODULE;
-    /* After the commit point, only a failure inside the step itself can have left partial work. */
-    bool is_final = memmem(reply->data, reply->len, "script: ", 8) != NULL ||
-                    kw_starts_with(reply->data, reply->len, "-ERR A step ") ||
+    bool is_final = !kw_txn_is_rejection(reply->data, reply->len) ||
                     (!txn->attempt.committed && !kw_txn_is_transient_error(reply->data, reply->len));
     set_text(is_final ? &txn->detail : &txn->last_error, *reply);
     return is_final ? KW_STATUS_ERROR : KW_STATUS_MOVED;

@@ -50,8 +50,7 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     transfer->reply = text;
     transfer->reply_len = len;
     transfer->was_refused = !text && transfer->link && transfer->link->state == KW_LINK_FAILED;
-    /* An error from inside a script may follow partial work. */
-    transfer->met_outage = text && text[0] == '-' && transfer->link && !memmem(text, len, "script: ", 8) &&
+    transfer->met_outage = text && transfer->link && kw_txn_is_rejection(text, len) &&
                            kw_node_outage_record(transfer->link->node, text, len);
     /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
     if (!text && transfer->link && (transfer->link->confirm.demoted || transfer->link->node->leaving))

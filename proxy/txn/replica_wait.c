@@ -237,10 +237,10 @@ bool kw_txn_replication_is_stalled(const struct kw_txn_scheduler *scheduler, con
     return false;
 }
 
-/* A primary without a lease has no replica that would confirm its rejections. */
+/* A rejected step has written nothing, and the node may have no replica that would confirm it. */
 static void finish_rejected(struct kw_txn_transfer **list) {
     for (struct kw_txn_transfer *transfer; (transfer = *list);) {
-        if (transfer->met_outage) {
+        if (transfer->reply && kw_txn_is_rejection(transfer->reply, transfer->reply_len)) {
             *list = transfer->next;
             kw_txn_transfer_complete(transfer);
             kw_worker_wake(transfer->run->scheduler->worker);

@@ -139,6 +139,14 @@ class OneError(Base):
         for proxy, command in ((self.proxy, "WATCH"), (self.durable, "GET")):
             self.assertError(self.connect(proxy)(command, self.key), OUTAGE + "node %s has no lease" % self.primary.addr)
 
+    @pytest.mark.core
+    def test_a_primary_that_lacks_the_script(self):
+        """It returns NOSCRIPT before it checks its lease. That reply must not wait for the replica."""
+        self.lose_lease()
+        self.primary("SCRIPT", "FLUSH")
+        [script] = self.requests()["cross-slot script"]
+        self.assertError(self.connect(self.durable)(*script), OUTAGE + "node %s has no lease" % self.primary.addr)
+
     def test_the_cause_does_not_expire_between_two_attempts(self):
         """A proxy remembers a rejection for 500 ms, so these requests time out around then."""
         clients = [self.connect(self.new_proxy({"request-timeout": ms})) for ms in range(480, 580, 20)]
