@@ -52,7 +52,7 @@ class Busy(failover.Run):
                 self.saves += not isinstance(c("BGSAVE"), ReplyError)
 
     def failovers(self):
-        return [line for node in self.meta.nodes for line in node.log().splitlines() if "failover: Primary" in line]
+        return [line for node in self.meta.nodes for line in node.log().splitlines() if "failover: Primary" in line and " is busy." not in line]
 
 
 def main():
