@@ -157,6 +157,10 @@ void __wrap_kw_raft_node_stats(struct kw_raft_node *raft_node, struct kw_raft_no
     out->members[1].peer = (struct kw_raft_peer){.id = 2, .address = out->leader};
 }
 
+void __wrap_kw_raft_node_loop_stats_reset(struct kw_raft_node *raft_node);
+void __wrap_kw_raft_node_loop_stats_reset(struct kw_raft_node *raft_node KW_UNUSED) {
+}
+
 /* The configuration hooks affect the server process, so stub them out. */
 int __wrap_kw_meta_apply_log(void *server, char *why, size_t why_size);
 int __wrap_kw_meta_apply_log(void *server KW_UNUSED, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
