@@ -284,7 +284,7 @@ static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *
     if (kw_write_probe_explain(failure) != NULL)
         kw_str_append_text(&error, failure);
     else if (strncmp(failure, "NOPERM", 6) == 0)
-        kw_cli_line_add(&doctor->skipped, "Writes on %s, because SETRANGE is denied on that node.", node->topo->addr);
+        kw_cli_line_add(&doctor->skipped, "Writes on %s, because EVAL is denied on that node.", node->topo->addr);
     const char *info = kw_cli_doctor_info(doctor, (unsigned)(node - doctor->pool->nodes));
     if (error.len == 0 && strstr(info, "keyway_lease_unsaved:1") != NULL)
         kw_str_append_text(&error, KW_WRITE_PROBE_UNSAVED);

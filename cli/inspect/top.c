@@ -138,7 +138,7 @@ static bool is_internal(const char *name) {
  */
 static bool has_only_probes(const struct top *top, const struct top_row *row) {
     enum { CALLS_PER_S = 5, US_PER_S = 20000 };
-    if (!is_listed(row->name, " eval eval_ro setrange memory ")) return false;
+    if (!is_listed(row->name, " eval eval_ro memory ")) return false;
     for (size_t i = 0; i < top->count && top->sources[i].shard == 0; i++) {
         if (row_of(&top->sources[i].delta, row->name)->calls > 0) return false;
     }

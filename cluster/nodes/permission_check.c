@@ -29,7 +29,7 @@ static const struct {
     [ROW_CONFIG_SET] = {"CONFIG SET", "name value", KW_CAN_CONFIGURE},
     [ROW_CONFIG_GET] = {"CONFIG GET", "name", KW_CAN_CONFIGURE},
     [ROW_GETUSER] = {"ACL GETUSER", "default", KW_CAN_PROBE},
-    {"EVAL", "script 0", KW_CAN_PROMOTE},
+    {"EVAL", "script 0", KW_CAN_PROMOTE | KW_CAN_PROBE},
     {"TIME", "", KW_CAN_PROMOTE},
     {"CLUSTER FAILOVER", "TAKEOVER", KW_CAN_PROMOTE},
     {"CLUSTER BUMPEPOCH", "", KW_CAN_PROMOTE},
@@ -70,7 +70,6 @@ static const struct {
     {"EXEC", "", KW_CAN_MIGRATE},
     {"CLIENT LIST", "", KW_CAN_MIGRATE},
     {"CLIENT KILL", "ID 1", KW_CAN_MIGRATE},
-    {"SETRANGE", "key 0 value", KW_CAN_PROBE},
     {"ACL DRYRUN", "user command", KW_CAN_PROBE},
 };
 _Static_assert(KW_ARRAY_LEN(commands) <= 64, "kw_access.denied has one bit per command");

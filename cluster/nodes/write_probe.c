@@ -10,8 +10,8 @@
 void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot, const char *user) {
     *probe = (struct kw_script_probe){
         .argv = {"EVAL", kw_probe_script, "1", probe->key},
-        /* An empty range passes every check that a write must pass, and neither creates nor changes the key. */
-        .write_argv = {"SETRANGE", probe->key, "0", ""},
+        /* The server checks a script with a shebang like a write. An import would take a real one for a client's. */
+        .write_argv = {"EVAL", "#!lua\nreturn", "1", probe->key},
         .user_argv = {"ACL", "DRYRUN", user, "SET", probe->key, ""},
     };
     snprintf(probe->key, sizeof(probe->key), "keyway:probe:{%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(slot));

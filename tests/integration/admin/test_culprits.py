@@ -189,8 +189,8 @@ class Tools(Deployment):
 
         self.assertEqual(commands("6s").keys() & {"eval", "eval_ro", "setrange", "memory|usage"}, set())  # includes every probe
         c = self.client()
-        with self.repeating(0.3, lambda: c.ok("SETRANGE", "rare", 0, "x")):
-            self.assertGreater(commands("2s")["setrange"]["p99_us"], 0)
+        with self.repeating(0.3, lambda: c.ok("MEMORY", "USAGE", "rare")):
+            self.assertGreater(commands("2s")["memory|usage"]["p99_us"], 0)
 
     def test_internal_script_is_labeled(self):
         self.client().ok("EVAL", "--keyway\n" + harness.LUA_BUSY + "busy(0.1)", 0)

@@ -318,7 +318,7 @@ class RejectedWrites(HealthTest):
         paused("CLIENT", "UNPAUSE")
         self.wait_status(HEALTHY)
         for node in nodes:
-            self.assertIn("cmdstat_setrange", node.info("commandstats"))
+            self.assertIn("cmdstat_eval", node.info("commandstats"))
             self.assertEqual((node("DBSIZE"), node.info("persistence")["rdb_changes_since_last_save"]), (0, "0"))
             self.assertEqual(node.info("stats")["keyspace_misses"], "0")
 

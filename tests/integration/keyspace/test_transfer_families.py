@@ -311,7 +311,7 @@ class Import(TransferTest):
 
     def test_only_the_writes_of_clients_prevent_resuming(self):
         def probes():
-            return sum(node.calls("setrange") for node in self.cluster.nodes)
+            return sum(node.calls("eval") for node in self.cluster.nodes)
 
         self.other("MSET", "a", 1, "b", 1)
         self.finish(self.start("import", "--no-follow"))
