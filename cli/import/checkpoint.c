@@ -5,7 +5,7 @@
  *   scope WORD
  *   databases MASK
  *   writers PROXY CLIENT-ID...                                   (unless every write of the run has finished)
- *   writes COUNT                                                 (on the target so far, or -1 if some are suspect)
+ *   writes COUNT LIBRARY-CHECKSUM                                (on the target; COUNT is -1 if some are suspect)
  *   target HISTORY EVICTIONS MAPPING FILLED-DATABASES
  *   source ADDRESS RUN-ID REPLICATION-ID OFFSET SELECTED PHASE DATABASE CURSOR      (one for each source)
  *   key KIND DATABASE SIZE HEXADECIMAL-NAME                                         (for the preceding source)
@@ -89,7 +89,7 @@ static void load_checkpoint(struct kw_import_job *job, FILE *file) {
                 4)
                 break;
         } else if (kw_starts_with(line, (size_t)len, "writes ")) {
-            job->writes = strtoll(line + strlen("writes "), NULL, 10);
+            if (sscanf(line, "writes %lld %llu", &job->writes, &job->libraries) < 1) break;
         } else if (kw_starts_with(line, (size_t)len, "writers ")) {
             load_writers(&job->old_writers, line);
         } else if (kw_starts_with(line, (size_t)len, "source ")) {
@@ -160,7 +160,7 @@ static void save(struct kw_import_job *job, enum kw_file_sync sync) {
         kw_str_append_text(&text, "\n");
     }
     bool is_suspect = job->has_differed || (job->shares_target && job->protects_target);
-    kw_str_printf(&text, "writes %lld\n", is_suspect ? KW_IMPORT_UNKNOWN : job->writes);
+    kw_str_printf(&text, "writes %lld %llu\n", is_suspect ? KW_IMPORT_UNKNOWN : job->writes, job->libraries);
     kw_str_append(&text, job->checkpoint.data, job->checkpoint.len);
     if (kw_file_replace(AT_FDCWD, path, text.data, text.len, &options) != 0)
         kw_import_fail(job, "Cannot save progress to %s: %s. Pass --state with a writable path.", path,

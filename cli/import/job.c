@@ -167,6 +167,10 @@ static void check_target(struct kw_import_job *job) {
 /* A new job must not replace the library of another application, or a resumed one its newer version. */
 static void check_functions(struct kw_import_job *job) {
     struct kw_str name = {0};
+    unsigned long long saved_libraries = job->libraries;
+    kw_import_note_libraries(job);
+    bool was_emptied = job->needs_rescan && job->libraries == 0;
+    job->shares_target |= job->libraries != saved_libraries && !was_emptied && kw_import_is_protected(job);
     if (!job->resumed && !job->options->overwrites && kw_import_find_different_library(job, false, &name))
         kw_import_fail(job,
                        "Cannot copy the function library '%s', because %s has one with that name and other code. Load "

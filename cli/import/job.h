@@ -268,6 +268,7 @@ struct kw_import_job {
     unsigned filled;                         /* those of them that should have keys by now */
     unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
     long long writes;                        /* grows when those primaries write to the copy, and maybe elsewhere */
+    unsigned long long libraries;            /* checksum of the target's functions, as the job last left them */
     unsigned long long mapping;              /* see kw_import_remap() */
     struct kw_import_writers writers;        /* this run's */
     struct kw_import_writers old_writers;    /* the previous run's, while their writes may still run */
@@ -580,6 +581,8 @@ bool kw_import_confirm(struct kw_import_job *job, unsigned ms);
 bool kw_import_resolve_doubt(struct kw_import_job *job);
 bool kw_import_close_old_writers(struct kw_import_job *job);
 
+/* Updates `libraries`. Call it after changing a library on the target. */
+void kw_import_note_libraries(struct kw_import_job *job);
 /* Loads the sources' function libraries on the target, if they have changed. */
 void kw_import_copy_functions(struct kw_import_job *job);
 /* Appends the name of a library that has other code on the target or, with `or_missing`, is missing. True if found. */

@@ -329,6 +329,7 @@ static void delete_library(struct kw_import_job *job, const char *name) {
         kw_import_fail(job, "Cannot delete the function library '%s' on %s (%s). Run the same command again to resume.",
                        name, job->options->target, error);
     for (unsigned i = 0; i < job->count; i++) job->sources[i].functions = 0;
+    kw_import_note_libraries(job);
 }
 
 static void apply(struct kw_import *import, const struct kw_arg *argv, size_t argc) {

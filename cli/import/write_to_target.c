@@ -271,8 +271,18 @@ static void start_again(struct kw_import_job *job) {
 }
 
 /*
+ * Keyway itself uses FUNCTION, so libraries are compared by checksum. Its module runs a client's writes as ordinary
+ * commands. The target can have commands that the source lacks, and any of them may write.
+ */
+static bool may_be_client_write(struct kw_arg name, struct kw_arg sub) {
+    if (kw_arg_equals(name, "function") || kw_starts_with(name.data, name.len, "kw.")) return false;
+    const struct kw_command *command = kw_command_resolve((struct kw_arg[]){name, sub}, sub.len > 0 ? 2 : 1);
+    return command == NULL || command->flags & KW_CMD_WRITE;
+}
+
+/*
  * Sums one primary's lines such as "keyway_writes_3:7", which the module reports for numbered databases. Otherwise,
- * sums those such as "cmdstat_xgroup|create:calls=3". Keyway's probes use SETRANGE and the commands of its module.
+ * sums those such as "cmdstat_xgroup|create:calls=3".
  */
 static long long count_writes(const struct kw_import_job *job, struct kw_arg info) {
     static const char heading[] = "# keyway_writes", field[] = "keyway_writes_";
@@ -286,10 +296,7 @@ static long long count_writes(const struct kw_import_job *job, struct kw_arg inf
         }
         if (by_database || !kw_arg_equals(kw_arg_cut(&line, '_'), "cmdstat")) continue;
         struct kw_arg sub = kw_arg_cut(&line, ':'), name = kw_arg_cut(&sub, '|');
-        const struct kw_command *command = kw_command_resolve((struct kw_arg[]){name, sub}, sub.len > 0 ? 2 : 1);
-        if (command != NULL && command->flags & KW_CMD_WRITE && kw_command_has_keys(command) &&
-            !(job->options->target_is_proxy && kw_arg_equals(name, "setrange")) &&
-            !(name.len > 3 && strncasecmp(name.data, "kw.", 3) == 0) && kw_arg_equals(kw_arg_cut(&line, '='), "calls"))
+        if (may_be_client_write(name, sub) && kw_arg_equals(kw_arg_cut(&line, '='), "calls"))
             count += strtoll(line.data, NULL, 10);
     }
     return count;
@@ -408,6 +415,21 @@ static const redisReply *code_of(const redisReply *library) {
     return is_internal ? NULL : kw_redis_map_get(library, "library_code");
 }
 
+/* Covers the libraries of applications in any order, and is 0 without any. In a sum of CRCs, edits could cancel out. */
+static uint64_t checksum_of(const redisReply *libraries) {
+    uint64_t sum = 0;
+    KW_REDIS_FOREACH (library, libraries) {
+        const redisReply *code = code_of(library);
+        if (code != NULL) sum += kw_crc32(0, code->str, code->len) * (uint64_t)kw_fnv1a_text(KW_FNV1A_INIT, code->str);
+    }
+    return sum;
+}
+
+void kw_import_note_libraries(struct kw_import_job *job) {
+    const redisReply *reply = kw_import_ask_control(job, "FUNCTION LIST WITHCODE");
+    if (reply != NULL) job->libraries = checksum_of(reply);
+}
+
 static void load_library(struct kw_import_job *job, const redisReply *library) {
     const redisReply *code = code_of(library);
     if (code == NULL || kw_import_failed(job)) return;
@@ -423,13 +445,10 @@ void kw_import_copy_functions(struct kw_import_job *job) {
     for (struct kw_import *import = job->sources; import < job->sources + job->count && !kw_import_failed(job);
          import++) {
         redisReply *libraries = list_libraries(import);
-        uint64_t hash = 0;
-        KW_REDIS_FOREACH (library, libraries) {
-            const redisReply *code = code_of(library);
-            if (code != NULL) hash += kw_hash(code->str, code->len);
-        }
+        uint64_t hash = checksum_of(libraries);
         for (size_t i = 0; hash != import->functions && i < kw_redis_len(libraries); i++)
             load_library(job, libraries->element[i]);
+        if (hash != import->functions) kw_import_note_libraries(job);
         import->functions = kw_import_failed(job) ? 0 : hash;
         freeReplyObject(libraries);
     }

@@ -279,6 +279,51 @@ class OneRun(ImportTest):
         self.assertIn("could replace newer data", self.run_cli(1, "--no-follow", command="export"))
         self.assertEqual(self.source("GET", "a"), b"7")
 
+    def assert_write_prevents_resuming(self, *write, command="import"):
+        old, new = (self.source, self.client()) if command == "import" else (self.client(), self.source)
+        old("SET", "a", 1)
+        self.run_cli(0, "--no-follow", command=command)
+        self.assertNoErrors([new(*write)])
+        written = new("GET", "a")
+        old("SET", "a", 2)
+        self.assertIn("could replace newer data", self.run_cli(1, "--no-follow", command=command))
+        self.assertEqual(new("GET", "a"), written)
+
+    @pytest.mark.core
+    def test_setrange_prevents_resuming(self):
+        self.assert_write_prevents_resuming("SETRANGE", "a", 0, 7)
+
+    @pytest.mark.core
+    def test_write_without_keys_prevents_resuming(self):
+        self.assertNoErrors(self.client().pipeline([("SELECT", 1), ("SET", "a", 7)]))
+        self.assert_write_prevents_resuming("SWAPDB", 0, 1, command="export")
+
+    @pytest.mark.core
+    def test_command_that_the_source_lacks_prevents_resuming(self):
+        self.require("MSETEX")
+        with open(os.path.join(self.directory, "renames.conf"), "w") as file:
+            file.write('rename-command MSETEX ""\n')
+        self.prepare({"include": file.name})
+        self.assert_write_prevents_resuming("MSETEX", 1, "a", 7)
+
+    @pytest.mark.core
+    def test_resuming_does_not_replace_newer_functions(self):
+        code, new = "#!lua name=app\nredis.register_function('version', function() return %d end)", self.client()
+        self.addCleanup(new, "FUNCTION", "FLUSH")
+        self.source("FUNCTION", "LOAD", code % 7)
+        dump = self.source("FUNCTION", "DUMP")
+        for change in (("LOAD", "REPLACE", code % 1), ("DELETE", "app"), ("LOAD", code % 2), ("LOAD", "REPLACE", code % 3)):
+            self.source("FUNCTION", *change)
+            self.send("INCR a")
+            self.run_cli(0, "--no-follow")
+        for write in (("LOAD", "REPLACE", code % 7), ("RESTORE", dump, "REPLACE"), ("DELETE", "app")):
+            new.ok("FUNCTION", *write)
+            written = new("FUNCTION", "LIST", "WITHCODE")
+            self.assertIn("could replace newer data", self.run_cli(1, "--no-follow"))
+            self.assertEqual(new("FUNCTION", "LIST", "WITHCODE"), written)
+            self.run_cli(0, "--no-follow", "--overwrite")
+            self.assertEqual(new("FCALL", "version", 0), 3)
+
     def test_resuming_does_not_copy_everything_over_newer_data(self):
         for cause in ("DEBUG CHANGE-REPL-ID", "FLUSHALL"):
             self.setUp()
