@@ -324,6 +324,28 @@ class OneRun(ImportTest):
             self.run_cli(0, "--no-follow", "--overwrite")
             self.assertEqual(new("FCALL", "version", 0), 3)
 
+    @pytest.mark.core
+    def test_export_wakes_a_server_whose_reply_is_late(self):
+        class LateReply(DelayRelay):
+            """Holds the reply to RESTORE until an empty command arrives."""
+
+            was_woken = False
+
+            def delay_of(self, data):
+                if b"RESTORE" in data:
+                    self.hold_from(b"+OK")
+                elif data.startswith(b"*0\r\n") and not self.is_open.is_set():
+                    self.was_woken = True
+                    self.is_open.set()
+                return 0
+
+        relay = LateReply(self.source.port, 0)
+        self.addCleanup(relay.listener.close)
+        self.client().ok("HSET", "a", "field", 1)
+        self.run_cli(0, "--no-follow", command="export", source="127.0.0.1:%d" % relay.listener.getsockname()[1])
+        self.assertTrue(relay.was_woken)
+        self.assert_equal()
+
     def test_resuming_does_not_copy_everything_over_newer_data(self):
         for cause in ("DEBUG CHANGE-REPL-ID", "FLUSHALL"):
             self.setUp()
