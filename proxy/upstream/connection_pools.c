@@ -381,8 +381,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
     kw_long_scripts_check_link(link, now_us);
     kw_internal_resend_setup(link);
     if (!kw_link_is_closing(link)) kw_node_history_tick(link);
-    /* A blocking command has the link to itself, so its reply is not held up by another command. */
-    if (link->head && !(link->head->flags & KW_REQF_UNBOUNDED)) kw_link_wake(link);
+    if (link->head) kw_link_wake(link); /* a blocking command can be part of a pipeline too */
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
 }
 

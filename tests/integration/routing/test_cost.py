@@ -100,8 +100,9 @@ class SystemCalls(Cost):
             for _ in range(10):
                 self.client().send(harness.encode(*commands))
         # The proxy counts a client as blocked before its backend connection has logged in, so query the nodes.
+        # The setup of such a connection ends with one empty command (base/resp/wake.h), which stays in the query buffer.
         harness.wait_until(
-            lambda: sum(int(node.info("clients")["blocked_clients"]) for node in self.cluster.nodes) == 10 * len(BLOCKED),
+            lambda: sum(b" flags=b " in row and b" qbuf=4 " in row for node in self.cluster.nodes for row in node("CLIENT", "LIST").splitlines()) == 10 * len(BLOCKED),
             20,
             "the clients to block on the nodes",
         )

@@ -58,6 +58,18 @@ class LateReplies(harness.ProxyTest):
         self.assertEqual(client("DEL", "key"), 1)
         self.assertIsNone(self.relay.last_text)
 
+    def test_wait(self):
+        client = self.connect()
+        self.relay.last_text = b"\r\nWAIT\r\n"
+        self.assertEqual(client("WAIT", 1, 0), 1)
+        self.assertIsNone(self.relay.last_text)
+
+    def test_blocking_command_behind_the_setup_of_its_connection(self):
+        client = self.connect()
+        self.relay.last_text = b"\r\n0.05"
+        self.assertIsNone(client("BLPOP", "list", "0.05"))
+        self.assertIsNone(self.relay.last_text)
+
     def test_subscriptions(self):
         client = self.connect()
         client("SSUBSCRIBE", "{a}1")
