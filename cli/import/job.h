@@ -266,7 +266,7 @@ struct kw_import_job {
     redisContext *control;                   /* owned; likewise, for commands on the entire target */
     unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
     unsigned filled;                         /* those of them that should have keys by now */
-    unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
+    unsigned long long history, evicted;     /* sums of the history IDs and evictions of the target's primaries */
     long long writes;                        /* grows when those primaries write to the copy, and maybe elsewhere */
     unsigned long long libraries;            /* checksum of the target's functions, as the job last left them */
     unsigned long long mapping;              /* see kw_import_remap() */

@@ -229,9 +229,22 @@ static void find_offline_replica(struct survey *survey, struct kw_arg text, unsi
         (void)snprintf(survey->offline, sizeof(survey->offline), "%.*s", (int)suspect.len, suspect.data);
 }
 
+static unsigned long long id_to_number(const char *id) {
+    char digits[HISTORY_DIGITS + 1] = "";
+    return strtoull(memcpy(digits, id, HISTORY_DIGITS), NULL, 16);
+}
+
+/*
+ * Changes with a restart, a promotion or a full sync. The replication ID also changes when a primary creates its
+ * backlog, for its first replica or an atomic slot migration, so it serves only if the run ID is hidden.
+ */
+static unsigned long long history_of(const struct kw_node_info *node) {
+    return id_to_number(node->run_id[0] != '\0' ? node->run_id : node->replid) + id_to_number(node->replid2) +
+           (unsigned long long)node->loaded_keys;
+}
+
 static bool survey_primary(struct survey *survey, struct kw_arg text) {
     struct kw_node_info node;
-    char digits[HISTORY_DIGITS + 1] = "";
     unsigned at = 0;
     if (!kw_node_info_parse(&node, text.data, text.len) || kw_node_info_is_replica(&node)) return false;
     while (at < survey->count && strcmp(survey->first[at].replid, node.replid) != 0) at++;
@@ -250,7 +263,7 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
     find_offline_replica(survey, text, replicas);
     if (replicas < survey->fewest) survey->fewest = replicas;
     if (replicas > survey->most) survey->most = replicas;
-    survey->history += strtoull(memcpy(digits, node.replid, HISTORY_DIGITS), NULL, 16);
+    survey->history += history_of(&node);
     survey->evicted += (unsigned long long)node.evicted_keys;
     return true;
 }

@@ -462,7 +462,7 @@ static void build_query(const struct info *info, struct kw_str *query) {
     if (info->with_sizes) {
         kw_db_script_start_node_call(query, kw_lua_database_info, KW_DATABASES_MAX, 0, info->sections.argc);
     } else if (info->per_shard) {
-        kw_resp_command(query, "INFO memory stats replication commandstats keyway_writes");
+        kw_resp_command(query, "INFO server memory persistence stats replication commandstats keyway_writes");
     } else {
         /* If no Redis section is requested, the query only checks which shards serve. */
         kw_resp_command_start(query, info->sections.argc, info->redis ? "INFO" : "INFO replication keyway");

@@ -346,6 +346,21 @@ class OneRun(ImportTest):
         self.assertTrue(relay.was_woken)
         self.assert_equal()
 
+    @pytest.mark.core
+    def test_only_a_role_change_of_the_target_counts_as_lost_writes(self):
+        """Its first replica also gives it a new replication ID."""
+        self.client().ok("SET", "a", 1)
+        self.run_cli(0, "--no-follow", command="export")
+        self.source("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+        with harness.Server() as other:
+            other("REPLICAOF", harness.HOST, self.source.port)
+            harness.wait_until(lambda: other("GET", "a"), 30, "the full sync")
+            self.run_cli(0, "--no-follow", command="export")
+            other("REPLICAOF", "NO", "ONE")
+            self.source("REPLICAOF", harness.HOST, other.port)
+            self.source("REPLICAOF", "NO", "ONE")
+        self.assertIn("may have lost writes", self.run_cli(1, "--no-follow", command="export"))
+
     def test_resuming_does_not_copy_everything_over_newer_data(self):
         for cause in ("DEBUG CHANGE-REPL-ID", "FLUSHALL"):
             self.setUp()
