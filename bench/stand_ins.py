@@ -77,6 +77,8 @@ class StandIns:
             return False
 
     def _reply(self, index, words):
+        if not words:  # an empty command has no reply
+            return b""
         if words == (b"CLUSTER", b"NODES"):
             self.sent.value += len(self.table)
             text = as_seen_by(self.table, self.addresses[index]).encode()

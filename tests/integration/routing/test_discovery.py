@@ -406,6 +406,7 @@ class StandIns:
     """
 
     FIXED = {
+        b"": b"",  # an empty command has no reply
         b"PING": b"+PONG\r\n",
         b"HELLO": b"*4\r\n+server\r\n+redis\r\n+version\r\n+7.0.15\r\n",
         b"INFO server": b"$32\r\n# Server\r\nredis_version:7.0.15\r\n\r\n",

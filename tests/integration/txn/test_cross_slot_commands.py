@@ -245,7 +245,10 @@ class Commands(ComparisonTest):
                         differences += self.compare(*watchers, multi(*body))
                         self.assertEqual(differences, [], (watches, between, body))
 
+    @pytest.mark.core
     def test_watching_client_is_counted(self):
+        if "watching_clients" not in self.cluster.nodes[0].info("clients"):
+            self.skipTest("this server does not count watching clients")
         with self.proxy.client() as c:
             for command, count in ((("WATCH", "a", "b"), 1), (("UNWATCH",), 0)):
                 c.ok(*command)
