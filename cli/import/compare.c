@@ -18,7 +18,7 @@
 #include "cluster/redis_reply.h"
 
 enum { DUMP_BYTES = 64 * 1024, DUMP_FOOTER = 10, PART_BYTES = 1024 * 1024, PART = 200, TTL_SLACK_MS = 1000 };
-enum { SCAN_PART = 500, OVERLAP_MAX = 10000 };
+enum { SCAN_PART = 500, OVERLAP_MAX = 10000, SHOWN_ELEMENTS_MIN = 50000 };
 enum { PENDING_IDLE = 2, PENDING_DELIVERIES = 3, ID_SIZE = 48, REPEATS_MAX = 10, READS_MAX = 3 * KW_IMPORT_PAGE };
 
 /* ---- Reading both sides */
@@ -173,6 +173,14 @@ static bool equal(const redisReply *a, const redisReply *b) {
 
 /* ---- Values */
 
+/* A large key takes minutes, during which the count of verified keys does not change. */
+static void show_compared(const struct kw_import_key *key, size_t elements) {
+    char name[KW_IMPORT_SHOWN];
+    if (elements < SHOWN_ELEMENTS_MIN) return;
+    kw_import_show_status(key->source->job, "Key %s: %zu elements compared.", kw_import_key_format(key, name),
+                          elements);
+}
+
 /* The footer has the server's RDB version. */
 static bool payloads_equal(const struct pair *dumps) {
     const redisReply *a = dumps->source, *b = dumps->copy;
@@ -217,6 +225,7 @@ static bool lists_equal(struct kw_import_key *key, struct pair *pair) {
         compared = compared > removed ? compared - removed : 0;
         if (first <= compared) compared = first + (long long)kw_redis_len(pair->source);
         if (compared >= length) return true;
+        show_compared(key, (size_t)compared);
         if (removed > overlap) overlap = 2 * removed;
         size_t bytes = 0;
         KW_REDIS_FOREACH (element, pair->source) {
@@ -255,6 +264,7 @@ static bool element_equal(const struct collection *type, const struct pair *page
 static bool members_equal(struct kw_import_key *key, struct pair *pair, const struct collection *type) {
     struct pair page = {0};
     const char *cursor = "0";
+    size_t compared = 0;
     bool same;
     do {
         struct read *read = add_read(key);
@@ -265,6 +275,7 @@ static bool members_equal(struct kw_import_key *key, struct pair *pair, const st
         const redisReply *elements = kw_redis_at(page.source, 1);
         for (size_t i = 0; same && i < kw_redis_len(elements) / type->step; i++) same = element_equal(type, &page, i);
         if (same && type == &hashes && kw_redis_len(elements) > 0) same = field_ttls_equal(key, pair, elements);
+        show_compared(key, compared += kw_redis_len(elements) / type->step);
         cursor = kw_redis_string(kw_redis_at(page.source, 0));
     } while (same && strcmp(cursor, "0") != 0);
     pair_free(&page);
@@ -311,7 +322,9 @@ static bool vector_sets_equal(struct kw_import_key *key, struct pair *pair) {
     key->insertions = count_insertions(pair->source);
     key->is_vector_set = true;
     kw_str_append_text(&start, "-");
-    for (bool more = true; same && more;) {
+    bool more = true;
+    for (size_t compared = 0; same && more; compared += PART) {
+        show_compared(key, compared);
         const redisReply *names = kw_import_ask_source(key->source, key->from, "VRANGE %b %b + %d", key->name, key->len,
                                                        start.data, start.len, PART);
         more = kw_redis_len(names) == PART;
@@ -342,7 +355,9 @@ static bool properties_equal(const struct kw_import_key *key, const redisReply *
 
 /* Compares the entries, or the pending entries of `group` without idle times and unreplicated redeliveries. */
 static bool rows_equal(struct kw_import_key *key, struct pair *pair, const redisReply *group) {
-    for (char start[ID_SIZE] = "-";;) {
+    char start[ID_SIZE] = "-";
+    for (size_t compared = 0;; compared += PART - 1) {
+        show_compared(key, compared);
         bool same = group == NULL
                         ? ASK(pair, key, "XRANGE %b %s + COUNT %d", start, PART)
                         : ASK(pair, key, "XPENDING %b %b %s + %d", group->str, (size_t)group->len, start, PART);

@@ -101,6 +101,12 @@ class Live(Leaderboard, harness.ProxyTest):
         self.leaderboard(9000, "p" * 4000, 300, verifies=True)
         self.assert_equal()
 
+    @pytest.mark.core
+    def test_verification_shows_its_progress_in_a_large_key(self):
+        self.fill("'SADD', 'visitors', member", 60000, "v")
+        self.run_cli(0, "--no-follow")
+        self.assertRegex(self.run_cli(0, command="import verify"), r"Key visitors: 5\d{4} elements compared")
+
     def test_large_keys_that_change_while_they_are_copied(self):
         """The changes of the hash can be replayed on its parts. Those of the list cannot."""
         self.fill("'HSET', 'hash', i, member", 9000, "v" * 4000)
