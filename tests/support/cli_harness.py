@@ -29,7 +29,7 @@ class CliTest(unittest.TestCase):
             cls.cluster = Cluster(**cls.shards)
             cls.addClassCleanup(cls.cluster.stop)
 
-    def cli(self, *args, secret=meta_harness.SECRET, meta=None, env=None, stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT, **kw):
+    def cli(self, *args, secret=meta_harness.SECRET, meta=None, env=None, stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT, timeout=90, **kw):
         environment = dict(os.environ, **(env or {}))
         environment.pop("KEYWAY_META_SECRET", None)
         if secret is not None:
@@ -42,7 +42,7 @@ class CliTest(unittest.TestCase):
         else:
             kw["input"] = stdin
         return subprocess.run(
-            argv, stdout=subprocess.PIPE, stderr=stderr, text=True, env=environment, timeout=90 * harness.TIME_SCALE, **kw
+            argv, stdout=subprocess.PIPE, stderr=stderr, text=True, env=environment, timeout=timeout * harness.TIME_SCALE, **kw
         )
 
     def assertSuccess(self, result, *texts):

@@ -61,7 +61,7 @@ class Load(AttachedTest):
         self.addCleanup(stopping.set)
         writers = [harness.Worker(self.write, server, index, stopping) for index in range(WRITERS)]
         begun = time.monotonic()
-        result = self.cli(*args, *(() if args[0] == "families" else ("--share", 100)), "--proxy", "127.0.0.1:%d" % self.proxy.port, meta=False, cwd=temp_dir("transfer"))
+        result = self.cli(*args, *(() if args[0] == "families" else ("--share", 100)), "--proxy", "127.0.0.1:%d" % self.proxy.port, meta=False, cwd=temp_dir("transfer"), timeout=self.TEST_TIMEOUT)
         took = time.monotonic() - begun
         stopping.set()
         self.assertSuccess(result)
