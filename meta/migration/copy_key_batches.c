@@ -188,15 +188,18 @@ static void send_batch(struct kw_migration *mig, kw_migration_reply_fn *fn) {
 
 /* EXEC reports the errors of the queued commands. */
 static void send_to_source(struct kw_migration *mig) {
+    mig->step_started_us = kw_clock_us(); /* the pace measures how long the source is busy */
     if (!mig->sending.stops_compression) {
         send_batch(mig, on_sent);
         return;
     }
+    kw_control_link_cork(mig->from.link, true);
     kw_migration_command(mig, &mig->from, kw_migration_check_reply, "MULTI");
     kw_migration_command(mig, &mig->from, kw_migration_ignore_error, "CONFIG SET rdbcompression no");
     send_batch(mig, kw_migration_ignore_error);
     kw_migration_command(mig, &mig->from, kw_migration_ignore_error, "CONFIG SET rdbcompression yes");
     kw_migration_command(mig, &mig->from, on_executed, "EXEC");
+    kw_control_link_cork(mig->from.link, false);
 }
 
 static bool on_held(struct kw_migration *mig, const redisReply *reply) {
@@ -207,10 +210,7 @@ static bool on_held(struct kw_migration *mig, const redisReply *reply) {
     if (mig->sending.target_holds && mig->sending.shares_target) mig->confirmed = false;
     mig->sending.shares_target = ok && !mig->sending.target_holds;
     if (ok && mig->confirmed) {
-        mig->step_started_us = kw_clock_us(); /* the pace measures how long the source is busy */
-        kw_control_link_cork(mig->from.link, true);
-        send_to_source(mig);
-        kw_control_link_cork(mig->from.link, false);
+        mig->after_replies = send_to_source; /* a successor's repair would delete what a former leader sends */
     } else {
         release_notifications(mig, kw_arg_of(""));
     }

@@ -194,14 +194,16 @@ static void on_leadership_checked(void *ctx, int code, const struct kw_record_re
     reply_done(ctx, code == 0);
 }
 
-/*
- * After a long gap, this process may have been paused, and another leader may have unlocked the batch. A repair
- * would get a fresh deadline, and delete live keys. Returns true if the step waits for a quorum first.
- */
+/* After a long gap, this process may have been paused. Its scripts would get fresh deadlines, and delete live keys. */
+static bool may_have_successor(const struct kw_migration *mig) {
+    return !mig->is_leader || kw_clock_ms() - mig->replied_ms >= KW_MIGRATION_EXPIRE_MAX_MS;
+}
+
+/* Returns true if the step waits for a quorum before it continues. */
 static bool check_leadership(struct kw_migration *mig) {
-    uint64_t before_ms = mig->replied_ms;
+    bool needs_quorum = may_have_successor(mig);
     mig->replied_ms = kw_clock_ms();
-    if (mig->replied_ms - before_ms < KW_MIGRATION_EXPIRE_MAX_MS) return false;
+    if (!needs_quorum) return false;
     mig->step_ok = kw_raft_node_read(mig->options.raft_node, on_leadership_checked, mig) == 0;
     return mig->step_ok;
 }
@@ -671,6 +673,7 @@ static void settle(struct kw_migration *mig) {
 
 void kw_migration_run_step(struct kw_migration *mig) {
     KW_ASSERT(mig->busy && mig->waiting == 0);
+    if (may_have_successor(mig)) mig->step.action = KW_MIGRATION_WAIT; /* only checks the leadership */
     mig->step_ok = mig->confirmed = true;
     if (mig->step.action != KW_MIGRATION_CONFIRM) mig->from.offset = mig->to.offset = 0;
     mig->step_rejected = false;
