@@ -422,6 +422,7 @@ static void load_failover(struct kw_migration *mig) {
 void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
     if (is_leader != mig->is_leader) {
         mig->is_leader = is_leader;
+        kw_node_command_deinit(&mig->sending.expiries);
         kw_args_deinit(&mig->atomic_state.libraries);
         kw_pace_begin(&mig->pace, kw_clock_us());
         kw_migration_reset_progress(mig); /* the previous leader may have commands in flight */

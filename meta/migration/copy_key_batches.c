@@ -53,29 +53,27 @@ void kw_migration_prepare_sending(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->from, on_setting, "EXEC");
 }
 
-static kw_migration_reply_fn on_expiries_fixed;
-
-static void send_expiries(struct kw_migration *mig) {
-    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_fix_expiry, 0);
-    kw_node_command_append(&call, &mig->sending.expiries);
-    kw_migration_send_asking(mig, &call, on_expiries_fixed);
+/* MIGRATE sends relative TTLs, which extends them by the transfer time. CONFIRM restores the absolute expiry times. */
+static void record_expiries(struct kw_migration *mig, const redisReply *expiries) {
+    struct kw_migration_sending *sending = &mig->sending;
+    long long took_ms = (long long)((kw_clock_us() - mig->step_started_us) / 1000) + 2; /* both nodes round */
+    if (sending->expiries.count == 0 || took_ms > sending->max_shift_ms) sending->max_shift_ms = took_ms;
+    for (size_t i = 0; i < expiries->elements; i++)
+        kw_node_command_arg(&sending->expiries, expiries->element[i]->str, expiries->element[i]->len);
 }
 
-/* The keys have moved, so only this script is repeated. A failover or a new leader resets `batch`, which stops that. */
 static bool on_expiries_fixed(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply);
-    if (mig->is_late && mig->progress.batch == KW_BATCH_LOCKED) mig->after_replies = send_expiries;
-    return ok || mig->is_late;
+    if (reply && !mig->is_late) kw_node_command_deinit(&mig->sending.expiries);
+    return ok;
 }
 
-/* MIGRATE sends relative TTLs, which extends them by the transfer time. Restores the absolute expiry times. */
-static void fix_expiries(struct kw_migration *mig, const redisReply *expiries) {
-    struct kw_node_command *args = &mig->sending.expiries;
-    kw_node_command_deinit(args);
-    kw_node_command_number(args, (long long)((kw_clock_us() - mig->step_started_us) / 1000) + 2); /* both nodes round */
-    for (size_t i = 0; i < expiries->elements; i++)
-        kw_node_command_arg(args, expiries->element[i]->str, expiries->element[i]->len);
-    send_expiries(mig);
+void kw_migration_fix_expiries(struct kw_migration *mig) {
+    struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_fix_expiry, 0);
+    kw_node_command_number(&call, mig->sending.max_shift_ms);
+    kw_node_command_append(&call, &mig->sending.expiries);
+    kw_migration_send_asking(mig, &call, on_expiries_fixed);
+    mig->to.offset = 0; /* the replicas need this write too */
 }
 
 static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names, kw_migration_reply_fn *fn) {
@@ -115,7 +113,6 @@ static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
     mig->confirmed = ++mig->sending.parts_sent == mig->sending.part_count;
     adapt_slot_count(mig);
     release_notifications(mig, (struct kw_arg){sent[SENT_NAMES]->str, sent[SENT_NAMES]->len});
-    if (sent[SENT_EXPIRIES]->elements) fix_expiries(mig, sent[SENT_EXPIRIES]);
 }
 
 /* Restarts the window at once, because clients wait for the locks. None of the leader's commands is in flight. */
@@ -133,6 +130,7 @@ static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && is_array(reply, SENT_FIELDS) &&
               kw_migration_can_continue(mig, &mig->from) && kw_migration_can_continue(mig, &mig->to);
     if (ok) mig->keys += (unsigned long long)reply->element[SENT_KEYS]->integer;
+    if (ok) record_expiries(mig, reply->element[SENT_EXPIRIES]);
     if (!ok) {
         release_notifications(mig, kw_arg_of(""));
     } else if (kw_migration_check_reply(mig, reply->element[SENT_FAILURE])) {

@@ -60,8 +60,9 @@ struct kw_migration_sending {
     /* Owned; the arguments of each SEND of that batch: for each slot, the number of keys and their names. */
     struct kw_node_command parts[KW_MIGRATION_BATCH_PARTS];
     unsigned part_count, parts_sent;
-    /* Owned; the arguments of fix_expiry.lua for the latest SEND. */
+    /* Owned; each key of the batch whose expiry time has yet to be corrected, and that time. */
     struct kw_node_command expiries;
+    long long max_shift_ms;   /* by how much MIGRATE may have changed those times */
     struct kw_slot_set small; /* from MEASURE: slots whose keys are all at most KW_MIGRATION_KEY_BYTES */
     struct kw_slot_set batch; /* the slots of the batch in flight */
     struct kw_str unreleased; /* owned; the keys of a failed batch whose notifications are still held back */
@@ -248,11 +249,12 @@ struct kw_topo_view *kw_migration_parse_view(const redisReply *reply);
 void kw_migration_measure(struct kw_migration *mig);
 /* Sizes the next window by how long this one took. Call it when the last key has left the source. */
 void kw_migration_adapt_window(struct kw_migration *mig);
-/* LOCK, SEND and UNLOCK, and their preparation during BEGIN (copy_key_batches.c). */
+/* LOCK, SEND and UNLOCK, and their parts of BEGIN and CONFIRM (copy_key_batches.c). */
 void kw_migration_lock_batch(struct kw_migration *mig);
 void kw_migration_send_keys(struct kw_migration *mig);
 void kw_migration_unlock_batch(struct kw_migration *mig);
 void kw_migration_prepare_sending(struct kw_migration *mig);
+void kw_migration_fix_expiries(struct kw_migration *mig);
 /* Ends the hold on the target's notifications that a failed batch has left, if there is one (copy_key_batches.c). */
 void kw_migration_release_failed_batch(struct kw_migration *mig);
 /* BEGIN and ACCEPT (repair.c). */

@@ -19,6 +19,7 @@ static bool on_begun(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY;
     kw_node_command_deinit(&mig->repairs);
     mig->has_failed_batch = ok && reply->elements > 0;
+    if (ok && !mig->has_failed_batch) kw_node_command_deinit(&mig->sending.expiries);
     mig->sending.batch = mig->op.window;
     for (size_t i = 0; ok && i + 1 < reply->elements; i += 2) {
         const redisReply *key = reply->element[i], *value = reply->element[i + 1];

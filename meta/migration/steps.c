@@ -569,6 +569,7 @@ static bool on_touched(struct kw_migration *mig, const redisReply *reply) {
 static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
     if (peer == &mig->from && kw_migration_count_replicas(mig, peer, true) == 0) return;
     if (peer == &mig->to) kw_atomic_keep_imports(mig);
+    if (peer == &mig->to && mig->sending.expiries.count > 0) kw_migration_fix_expiries(mig);
     if (peer == &mig->to && mig->progress.empty && mig->progress.batch == KW_BATCH_NONE) kw_parts_delete_copies(mig);
     struct kw_node_command call = kw_migration_spare_script(mig, peer, kw_lua_migration_touch);
     kw_node_command_text(&call, peer == &mig->to ? "target" : "source");
