@@ -212,13 +212,14 @@ static bool finish(struct kw_migration *mig, const char *why) {
 /* Returns why steps are being repeated without progress, or NULL. A retry passes through steps that succeed. */
 static const char *stall_reason(struct kw_migration *mig) {
     struct kw_migration_stall *stall = &mig->stall;
-    if (kw_clock_ms() - stall->last_ms >= STALL_MEMORY_MS) stall->first_ms = 0;
+    /* In an open window, only progress ends a stall, because a slow node makes each retry long. */
+    if (mig->op.step != KW_MIGRATION_OPEN && kw_clock_ms() - stall->last_ms >= STALL_MEMORY_MS) stall->first_ms = 0;
     return stall->first_ms && stall->last_ms - stall->first_ms >= STALL_GRACE_MS ? stall->reason : NULL;
 }
 
 static void execute_step(struct kw_migration *mig, const struct kw_migration_next *next) {
-    bool waits = next->action == KW_MIGRATION_WAIT ||
-                 (next->action == KW_MIGRATION_CONFIRM && mig->step.action == KW_MIGRATION_CONFIRM);
+    bool waits = next->action == KW_MIGRATION_WAIT || (next->action == KW_MIGRATION_CONFIRM &&
+                                                       mig->step.action == KW_MIGRATION_CONFIRM && !mig->step_rejected);
     mig->step = *next;
     mig->step_started_us = kw_clock_us();
     mig->alarm = waits && next->why ? next->why : stall_reason(mig);

@@ -232,13 +232,16 @@ static void reply_done(struct kw_migration *mig, bool ok) {
 
 /* Keeps the first error of a step, because later ones are usually its consequence. */
 static void record_rejection(struct kw_migration *mig, const redisReply *error, bool is_transient) {
-    const struct kw_probe *probe = mig->task.closing || !mig->replying ? NULL : kw_migration_probe(mig, mig->replying);
+    bool timed_out = strstr(error->str, "timeout reading"), is_slow = timed_out || mig->is_late;
+    const struct kw_migration_peer *peer = timed_out ? &mig->to : mig->replying; /* MIGRATE waits for the target */
+    const struct kw_probe *probe = mig->task.closing || !peer ? NULL : kw_migration_probe(mig, peer);
     char reason[sizeof(mig->stall.reason)];
     if (!probe || mig->step_rejected) return;
-    snprintf(reason, sizeof(reason), "node %s:%u rejected a step (%.*s)", probe->host, probe->port,
+    snprintf(reason, sizeof(reason), "node %s:%u %s (%.*s)", probe->host, probe->port,
+             is_slow ? "responds too slowly" : "rejected a step",
              (int)kw_secret_error_len(error->str, strnlen(error->str, ERROR_LEN_MAX)), error->str);
     mig->step_rejected = true;
-    kw_migration_record_stall(mig, !is_transient, reason);
+    kw_migration_record_stall(mig, !is_transient && !is_slow, reason);
 }
 
 /* A node that is always busy would otherwise miss every deadline, and the keys of a locked batch would stay locked. */
@@ -261,7 +264,7 @@ bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply)
     mig->is_late = kw_redis_is_error(reply, "ERR too late");
     if (mig->is_late || kw_redis_is_error(reply, "IOERR")) extend_expiry(mig);
     kw_log_limited(&limit, KW_LOG_NOTICE, "migration: A Redis node rejected a step: %.150s", reply->str);
-    record_rejection(mig, reply, mig->is_late || lacks_lease || strstr(reply->str, "timeout reading"));
+    record_rejection(mig, reply, lacks_lease);
     return false;
 }
 
