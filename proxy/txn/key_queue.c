@@ -5,12 +5,19 @@
  * A run claims its keys when it starts. Runs that do not lock a key, because it is on their home shard, can share it.
  * Batches take turns on such a key too, but only until their commit point. The ones that have queued up in the meantime
  * then start as one (group_commit.c).
+ *
+ * Large runs also take turns on the nodes' time. If all of them started at once, they would miss their deadlines and
+ * start over, and other clients' commands would wait behind their steps.
  */
+#include <stdatomic.h>
+
 #include "base/alloc.h"
 #include "base/hash.h"
 #include "proxy/core/contention.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/scheduler_internal.h"
+
+enum { LARGE_RUN_KEYS = 32, LARGE_KEYS_PER_SHARD = 1000 };
 
 enum use { LOCKED, AT_HOME, AT_HOME_OF_BATCH, USE_COUNT };
 
@@ -26,6 +33,8 @@ struct hold {
     struct claim *claim;
     enum use use;
 };
+
+static atomic_size_t all_large_keys; /* the sum of the schedulers' `large_keys` */
 
 /* ---- Claims */
 
@@ -132,6 +141,40 @@ static void dequeue(struct kw_txn_run *run) {
     run->is_queued = false;
 }
 
+static size_t count_large_keys(const struct kw_txn_run *run) {
+    size_t count = kw_txn_program_of(run->txn)->key_count;
+    return count >= LARGE_RUN_KEYS ? count : 0;
+}
+
+/* Returns true if no run has stalled since this one was queued. */
+static bool queue_has_moved(const struct kw_txn_run *run) {
+    return !run->is_queued || run->timing.locking_since_us > run->scheduler->stalled_us;
+}
+
+/*
+ * Each worker can have one large run, whose end starts the next. A run that may not need a stalled shard is exempt,
+ * because each one in front of it could stall in turn.
+ */
+static bool has_room(const struct kw_txn_run *run) {
+    const struct kw_txn_scheduler *scheduler = run->scheduler;
+    const struct kw_topology *topology = scheduler->worker->topology;
+    if (scheduler->large_keys == 0 || count_large_keys(run) == 0 || !topology) return true;
+    if (!queue_has_moved(run) && scheduler->stalled_shards & ~run->shards) return true;
+    return atomic_load(&all_large_keys) < (size_t)topology->primary_count * LARGE_KEYS_PER_SHARD;
+}
+
+static void set_large_keys(struct kw_txn_run *run, size_t count) {
+    if (count == run->large_keys) return;
+    run->scheduler->large_keys += count - run->large_keys;
+    atomic_fetch_add(&all_large_keys, count - run->large_keys);
+    run->large_keys = count;
+}
+
+static void take_turn(struct kw_txn_run *run) {
+    take_claims(run, false);
+    set_large_keys(run, count_large_keys(run));
+}
+
 /* Adds the queued batches after `run` that could start with it. */
 static void gather(struct kw_txn_run *run) {
     struct kw_txn_run *next;
@@ -145,10 +188,13 @@ static void gather(struct kw_txn_run *run) {
 /* A batch waits for the end of the loop iteration, because others may arrive in the same one. */
 void kw_txn_queue_add(struct kw_txn_run *run) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
+    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
+    for (size_t i = 0; i < program->key_count; i++)
+        run->shards |= 1ULL << scheduler->worker->routes.owner[program->keys[i]->slot] % 64;
     if (!kw_txn_will_lock(run->txn)) {
         kw_txn_run_wake(run);
-    } else if (!run->batch.first && !scheduler->queue_due && can_use(run, run->txn)) {
-        take_claims(run, false);
+    } else if (!run->batch.first && !scheduler->queue_due && has_room(run) && can_use(run, run->txn)) {
+        take_turn(run);
         kw_txn_run_wake(run);
     } else {
         run->is_queued = true;
@@ -163,15 +209,15 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
     struct kw_txn_run *next;
     for (struct kw_txn_run *run = TAILQ_FIRST(&scheduler->queue); run; run = next) {
         (void)drop_claims(run, false);
-        bool starts = can_use(run, run->txn);
+        bool starts = has_room(run) && can_use(run, run->txn);
         bool is_canceled = starts && run->batch.first && kw_txn_batch_would_stall(run) && kw_txn_cancel(run->txn);
         if (starts && run->batch.first && !is_canceled) gather(run);
-        if (!is_canceled && (starts || run == TAILQ_FIRST(&scheduler->queue))) take_claims(run, !starts);
+        if (starts && !is_canceled) take_turn(run);
+        if (!starts && run == TAILQ_FIRST(&scheduler->queue)) take_claims(run, true);
         next = TAILQ_NEXT(run, queue_entry);
         if (!starts) continue;
         /* A long queue that keeps moving is no reason to fail. */
-        if (run->timing.locking_since_us > scheduler->stalled_us)
-            kw_txn_restart_timeout(run->txn, kw_worker_now_us(scheduler->worker));
+        if (queue_has_moved(run)) kw_txn_restart_timeout(run->txn, kw_worker_now_us(scheduler->worker));
         dequeue(run);
         kw_txn_run_wake(run);
     }
@@ -180,7 +226,9 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
 
 void kw_txn_queue_leave(struct kw_txn_run *run) {
     dequeue(run);
-    run->scheduler->queue_due |= drop_claims(run, false) && !TAILQ_EMPTY(&run->scheduler->queue);
+    bool frees_turn = drop_claims(run, false) || run->large_keys > 0;
+    run->scheduler->queue_due |= frees_turn && !TAILQ_EMPTY(&run->scheduler->queue);
+    set_large_keys(run, 0);
     kw_str_deinit(&run->claims);
 }
 

@@ -70,6 +70,8 @@ struct kw_txn_run {
     /* key_queue.c */
     TAILQ_ENTRY(kw_txn_run) queue_entry;
     struct kw_str claims; /* owned array */
+    size_t large_keys;    /* its share of scheduler->large_keys */
+    uint64_t shards;      /* a bit for each shard that it uses, modulo 64 */
     bool is_queued;       /* it has not started */
     bool spares_home;     /* it is expected not to lock the keys on its home shard */
 };
@@ -110,7 +112,9 @@ struct kw_txn_scheduler {
     /* key_queue.c */
     TAILQ_HEAD(, kw_txn_run) queue; /* the runs that wait for keys, oldest first */
     struct kw_table claims;         /* owned; by the hash of a key */
+    size_t large_keys;              /* of the large runs whose turn it is */
     uint64_t stalled_us;            /* when a run last had to give up its turn */
+    uint64_t stalled_shards;        /* those of that run */
     bool queue_due;                 /* one of them may be able to start */
 
     /* group_commit.c */

@@ -1,13 +1,14 @@
 """Transactions on a shared key, and on one connection, run together without affecting each other."""
 
 import itertools
+import time
 import select
 
 import pytest
 
 import harness
 from harness import wait_until
-from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, FaultTest, has_record, multi, send
+from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, FaultTest, has_locks, has_record, multi, send
 
 LIMITER = """
 local counts = {}
@@ -164,6 +165,24 @@ class SharedKey(ContentionTest):
         for worker in [harness.Worker(run, number) for number in range(50)]:
             worker.finish(120)
         self.c.ok("FLUSHALL")
+
+
+class LargeTransactions(ContentionTest):
+    @pytest.mark.core
+    def test_large_transactions_take_turns_until_one_stalls(self):
+        def write(count, shard):
+            tags = self.user(PARTICIPANT), self.user(shard)
+            return multi(*[("DEL", *["%s:%d" % (tag, i) for i in range(count // 2)]) for tag in tags])
+
+        self.freeze(self.home)
+        began = time.monotonic()
+        stalled = [send(self.client(), write(3000, HOME))]
+        wait_until(lambda: has_locks(self.home), what="the first locks")
+        stalled += [send(self.client(), write(3000, HOME)) for _ in range(15)]
+        self.assertEqual(self.client().pipeline(write(100, OTHER))[-1], [0, 0])
+        self.assertTrue(1 <= time.monotonic() - began < 15, "it waits for one stall, and not for one per transaction")
+        self.thaw(self.home)
+        self.assertEqual([reply() for reply in stalled], [[0, 0]] * 16)
 
 
 class OneConnection(ContentionTest):
