@@ -192,6 +192,8 @@ class FailedBatches(harness.ProxyTest):
     def test_the_successor_of_the_target_lists_the_migrated_keys(self):
         """Redis 8.8 hides the keys of slots that it neither owns nor imports, and does not replicate that mark."""
         self.start_slowly("listed")
+        # The keys of a batch that times out are deleted from the target again.
+        wait_until(lambda: len(self.source("KEYS", "{listed}ok*")) < len(self.names), 30, "a batch to leave the source")
         allow = self.deny(self.source, "wait")  # also keeps the leader from marking the slot again
         wait_until(lambda: self.source.error_count("NOPERM"), 30, "the confirmation to fail")
         replica = self.wait_replicated(self.target)

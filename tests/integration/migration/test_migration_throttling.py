@@ -95,7 +95,13 @@ class Throttling(harness.ProxyTest):
         self.addCleanup(self.target, "ACL", "SETUSER", self.target.user, "+wait")
         wait_until(lambda: self.target.error_count("NOPERM"), 30, "the confirmation to fail")
         (spare,) = self.source("KEYS", "keyway:fence:*")
-        return b"".join(self.source("HVALS", spare))
+        values = self.source("HVALS", spare)
+        if set(values) <= {b"locked", b"?"}:  # this batch has timed out, so its keys are still on the source
+            left = self.source("DBSIZE")
+            self.target("ACL", "SETUSER", self.target.user, "+wait")
+            wait_until(lambda: self.source("DBSIZE") < left - 10, 30, "the next batch")
+            return self.backed_up_values()
+        return b"".join(values)
 
     def test_values_are_sent_uncompressed(self):
         self.begin("plain", keys=5000)
