@@ -238,9 +238,9 @@ static unsigned long long id_to_number(const char *id) {
  * Changes with a restart, a promotion or a full sync. The replication ID also changes when a primary creates its
  * backlog, for its first replica or an atomic slot migration, so it serves only if the run ID is hidden.
  */
-static unsigned long long history_of(const struct kw_node_info *node) {
+static unsigned long long history_of(const struct kw_node_info *node, const char *info) {
     return id_to_number(node->run_id[0] != '\0' ? node->run_id : node->replid) + id_to_number(node->replid2) +
-           (unsigned long long)node->loaded_keys;
+           (unsigned long long)kw_redis_info_number(info, "rdb_last_load_keys_loaded");
 }
 
 static bool survey_primary(struct survey *survey, struct kw_arg text) {
@@ -263,7 +263,7 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
     find_offline_replica(survey, text, replicas);
     if (replicas < survey->fewest) survey->fewest = replicas;
     if (replicas > survey->most) survey->most = replicas;
-    survey->history += history_of(&node);
+    survey->history += history_of(&node, text.data);
     survey->evicted += (unsigned long long)node.evicted_keys;
     return true;
 }

@@ -46,7 +46,6 @@ static const struct field fields[] = {
     NUMBER("aof_base_size", aof_base_size),
     NUMBER("aof_buffer_length", aof_buffer),
     NUMBER("server_time_usec", time_us),
-    NUMBER("rdb_last_load_keys_loaded", loaded_keys),
     NUMBER("evicted_keys", evicted_keys),
     NUMBER("expired_keys", expired_keys),
     NUMBER("keyspace_hits", hits),

@@ -63,7 +63,6 @@ struct kw_node_info {
     long long aof_size, aof_base_size, aof_buffer; /* AOF bytes: total, base snapshot, and buffered */
     long long time_us;                             /* the node's Unix time */
     long long keys;                                /* in database 0, the only one in a cluster */
-    long long loaded_keys;                         /* in the last snapshot or full sync that the node loaded */
     long long evicted_keys, expired_keys;          /* since the node started, as are the next two */
     long long hits, misses;                        /* key lookups */
     bool has_module;                               /* keyway.so is loaded */
