@@ -6,18 +6,21 @@
  * Batches take turns on such a key too, but only until their commit point. The ones that have queued up in the meantime
  * then start as one (group_commit.c).
  *
- * Large runs also take turns on the nodes' time. If all of them started at once, they would miss their deadlines and
- * start over, and other clients' commands would wait behind their steps.
+ * Runs also take turns on the nodes' time. If all of them started at once, they would miss their deadlines and start
+ * over, and other clients' commands would wait behind their steps. Small and large runs are limited separately, so that
+ * a small one does not wait for a queue of large ones.
  */
 #include <stdatomic.h>
 
 #include "base/alloc.h"
 #include "base/hash.h"
 #include "proxy/core/contention.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/scheduler_internal.h"
 
-enum { LARGE_RUN_KEYS = 32, LARGE_KEYS_PER_SHARD = 1000 };
+/* The unit of load is the work of locking one key. */
+enum { BASE_LOAD = 4, LARGE_LOAD = 40, LOAD_PER_SHARD = 1000, COMMANDS_PER_LOAD = 8, BYTES_PER_LOAD = 2048 };
 
 enum use { LOCKED, AT_HOME, AT_HOME_OF_BATCH, USE_COUNT };
 
@@ -34,7 +37,7 @@ struct hold {
     enum use use;
 };
 
-static atomic_size_t all_large_keys; /* the sum of the schedulers' `large_keys` */
+static atomic_size_t total_load[2]; /* the sums of the schedulers' `load` */
 
 /* ---- Claims */
 
@@ -141,9 +144,10 @@ static void dequeue(struct kw_txn_run *run) {
     run->is_queued = false;
 }
 
-static size_t count_large_keys(const struct kw_txn_run *run) {
-    size_t count = kw_txn_program_of(run->txn)->key_count;
-    return count >= LARGE_RUN_KEYS ? count : 0;
+static size_t load_of(const struct kw_txn_run *run) {
+    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
+    return BASE_LOAD + program->key_count + program->command_count / COMMANDS_PER_LOAD +
+           program->frames.len / BYTES_PER_LOAD;
 }
 
 /* Returns true if no run has stalled since this one was queued. */
@@ -152,27 +156,30 @@ static bool queue_has_moved(const struct kw_txn_run *run) {
 }
 
 /*
- * Each worker can have one large run, whose end starts the next. A run that may not need a stalled shard is exempt,
- * because each one in front of it could stall in turn.
+ * A worker can always use its share of the limit, because the others pass their turns on to their own runs. A run that
+ * may not need a stalled shard is exempt, because each one in front of it could stall in turn.
  */
 static bool has_room(const struct kw_txn_run *run) {
     const struct kw_txn_scheduler *scheduler = run->scheduler;
     const struct kw_topology *topology = scheduler->worker->topology;
-    if (scheduler->large_keys == 0 || count_large_keys(run) == 0 || !topology) return true;
+    size_t limit = topology ? (size_t)topology->primary_count * LOAD_PER_SHARD : SIZE_MAX;
+    bool is_large = load_of(run) >= LARGE_LOAD;
+    if (scheduler->load[is_large] * scheduler->worker->server->worker_count <= limit) return true;
     if (!queue_has_moved(run) && scheduler->stalled_shards & ~run->shards) return true;
-    return atomic_load(&all_large_keys) < (size_t)topology->primary_count * LARGE_KEYS_PER_SHARD;
+    return atomic_load(&total_load[is_large]) < limit;
 }
 
-static void set_large_keys(struct kw_txn_run *run, size_t count) {
-    if (count == run->large_keys) return;
-    run->scheduler->large_keys += count - run->large_keys;
-    atomic_fetch_add(&all_large_keys, count - run->large_keys);
-    run->large_keys = count;
+static void set_load(struct kw_txn_run *run, size_t load) {
+    if (load == run->load) return;
+    bool is_large = (load ? load : run->load) >= LARGE_LOAD;
+    run->scheduler->load[is_large] += load - run->load;
+    atomic_fetch_add(&total_load[is_large], load - run->load);
+    run->load = load;
 }
 
 static void take_turn(struct kw_txn_run *run) {
     take_claims(run, false);
-    set_large_keys(run, count_large_keys(run));
+    set_load(run, load_of(run));
 }
 
 /* Adds the queued batches after `run` that could start with it. */
@@ -224,11 +231,20 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
     scheduler->queue_due = false;
 }
 
+void kw_txn_queue_note_stall(const struct kw_txn_run *run) {
+    run->scheduler->stalled_us = kw_worker_now_us(run->scheduler->worker);
+    run->scheduler->stalled_shards = run->shards;
+}
+
 void kw_txn_queue_leave(struct kw_txn_run *run) {
+    struct kw_worker *worker = run->scheduler->worker;
+    /* With a short timeout, a run fails before it counts as stalled. Its successors must not each get a new timeout. */
+    if (run->load && !kw_txn_summary_of(run->txn)->ran && run->timing.elapsed_us > kw_request_timeout_us(worker) / 2)
+        kw_txn_queue_note_stall(run);
     dequeue(run);
-    bool frees_turn = drop_claims(run, false) || run->large_keys > 0;
+    bool frees_turn = drop_claims(run, false) || run->load > 0;
     run->scheduler->queue_due |= frees_turn && !TAILQ_EMPTY(&run->scheduler->queue);
-    set_large_keys(run, 0);
+    set_load(run, 0);
     kw_str_deinit(&run->claims);
 }
 

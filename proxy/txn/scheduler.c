@@ -466,9 +466,8 @@ static void check_stall(struct kw_txn_run *run) {
     if (!run->start_us || age_us < KW_UNRESPONSIVE_US) return;
     if (run->batch.count > 1 && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
     kw_txn_queue_leave_home(run);
-    if (age_us < QUEUE_STALL_US || (!run->claims.len && !run->large_keys)) return;
-    run->scheduler->stalled_us = now_us;
-    run->scheduler->stalled_shards = run->shards;
+    if (age_us < QUEUE_STALL_US || !run->load) return;
+    kw_txn_queue_note_stall(run);
     kw_txn_queue_leave(run);
 }
 

@@ -70,7 +70,7 @@ struct kw_txn_run {
     /* key_queue.c */
     TAILQ_ENTRY(kw_txn_run) queue_entry;
     struct kw_str claims; /* owned array */
-    size_t large_keys;    /* its share of scheduler->large_keys */
+    size_t load;          /* its share of scheduler->load */
     uint64_t shards;      /* a bit for each shard that it uses, modulo 64 */
     bool is_queued;       /* it has not started */
     bool spares_home;     /* it is expected not to lock the keys on its home shard */
@@ -112,7 +112,7 @@ struct kw_txn_scheduler {
     /* key_queue.c */
     TAILQ_HEAD(, kw_txn_run) queue; /* the runs that wait for keys, oldest first */
     struct kw_table claims;         /* owned; by the hash of a key */
-    size_t large_keys;              /* of the large runs whose turn it is */
+    size_t load[2];                 /* of the small and the large runs whose turn it is */
     uint64_t stalled_us;            /* when a run last had to give up its turn */
     uint64_t stalled_shards;        /* those of that run */
     bool queue_due;                 /* one of them may be able to start */
@@ -164,6 +164,8 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler);
 /* Lets later runs use the run's keys, or only those that it does not lock. */
 void kw_txn_queue_leave(struct kw_txn_run *run);
 void kw_txn_queue_leave_home(struct kw_txn_run *run);
+/* Records that the run has held up the queue. The runs that are queued now do not get a new timeout. */
+void kw_txn_queue_note_stall(const struct kw_txn_run *run);
 
 /* group_commit.c: returns true if the transaction can be added to scheduler->pipelined, and does that. */
 bool kw_txn_batch_has_room(const struct kw_txn_scheduler *scheduler, const struct kw_queued_txn *queued);

@@ -1,14 +1,14 @@
 """Transactions on a shared key, and on one connection, run together without affecting each other."""
 
 import itertools
-import time
 import select
+import time
 
 import pytest
 
 import harness
 from harness import wait_until
-from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, FaultTest, has_locks, has_record, multi, send
+from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, TRANSFER, FaultTest, has_locks, has_record, multi, send
 
 LIMITER = """
 local counts = {}
@@ -167,22 +167,47 @@ class SharedKey(ContentionTest):
         self.c.ok("FLUSHALL")
 
 
-class LargeTransactions(ContentionTest):
-    @pytest.mark.core
-    def test_large_transactions_take_turns_until_one_stalls(self):
-        def write(count, shard):
-            tags = self.user(PARTICIPANT), self.user(shard)
-            return multi(*[("DEL", *["%s:%d" % (tag, i) for i in range(count // 2)]) for tag in tags])
+class Overload(ContentionTest):
+    def write(self, count, shard):
+        tags = self.user(PARTICIPANT), self.user(shard)
+        return multi(*[("DEL", *["%s:%d" % (tag, i) for i in range(count // 2)]) for tag in tags])
 
+    def check_turns(self, transactions, last):
+        """The transactions stall on the home shard, which `last` does not use."""
         self.freeze(self.home)
         began = time.monotonic()
-        stalled = [send(self.client(), write(3000, HOME))]
+        stalled = [send(self.client(), transactions[0])]
         wait_until(lambda: has_locks(self.home), what="the first locks")
-        stalled += [send(self.client(), write(3000, HOME)) for _ in range(15)]
-        self.assertEqual(self.client().pipeline(write(100, OTHER))[-1], [0, 0])
+        stalled += [send(self.client(), commands) for commands in transactions[1:]]
+        self.assertEqual(self.client().pipeline(last)[-1], [0, 0])
         self.assertTrue(1 <= time.monotonic() - began < 15, "it waits for one stall, and not for one per transaction")
         self.thaw(self.home)
-        self.assertEqual([reply() for reply in stalled], [[0, 0]] * 16)
+        self.assertEqual([reply() for reply in stalled], [[0, 0]] * len(stalled))
+
+    @pytest.mark.core
+    def test_large_transactions_take_turns_until_one_stalls(self):
+        self.check_turns([self.write(3000, HOME) for _ in range(16)], self.write(100, OTHER))
+
+    @pytest.mark.core
+    def test_many_small_transactions_take_turns(self):
+        self.check_turns([self.write(30, HOME) for _ in range(120)], self.write(2, OTHER))
+
+    @pytest.mark.core
+    def test_transactions_with_large_values_take_turns(self):
+        large = multi(*[("SREM", self.user(shard), "x" * 3200000) for shard in (PARTICIPANT, HOME)])
+        self.check_turns([large], self.write(100, OTHER))
+
+    @pytest.mark.core
+    def test_a_queue_does_not_multiply_a_short_timeout(self):
+        clients = [self.coordinator_client(**{"request-timeout": 500}) for _ in range(30)]
+        held = self.hold_after_commit(self.transfers["MULTI"])
+        began = time.monotonic()
+        script = [("EVAL", TRANSFER, 2, self.user(OTHER), self.b)]
+        for reply in [send(client, script) for client in clients]:
+            self.assertError(reply(), "TIMEOUT")
+        self.assertLess(time.monotonic() - began, 10)
+        self.thaw(self.home)
+        held()
 
 
 class OneConnection(ContentionTest):
