@@ -3,8 +3,11 @@
  * of them keeps the step. A durable step also needs its number of replicas, members or not.
  *
  * WAIT counts any replica, so INFO follows it to show which ones have acknowledged. A link has one such round in
- * flight, and later steps share the next one. Each round uses the current set, so a wait ends when the leader removes a
- * member. The last member may lag instead. The primary then reports the offset without which it is not promoted.
+ * flight, and repeats it until its steps are done. Later steps share the round after that: if they joined earlier, a
+ * lagging replica would never reach the awaited offset.
+ *
+ * Each round uses the current set, so a wait ends when the leader removes a member. The last member may lag instead.
+ * The primary then reports the offset without which it is not promoted.
  */
 #include "base/alloc.h"
 #include "cluster/redis_reply.h"
@@ -23,9 +26,9 @@ struct kw_txn_replication {
     struct kw_txn_replication *next;
     struct kw_txn_scheduler *scheduler;
     struct kw_link *link;            /* borrowed; its loss is reported before it is freed */
-    struct kw_txn_transfer *covered; /* list of the steps that were sent before the round in flight */
+    struct kw_txn_transfer *covered; /* list of the steps that the round in flight is for */
     struct kw_txn_transfer *later;   /* list of the others */
-    uint64_t start_us;               /* of the first round for the oldest step in `covered` */
+    uint64_t start_us;               /* of the first round for `covered` */
     uint64_t offset;                 /* a replica that has reached it has all of `covered` */
     unsigned durable;                /* replicas that `covered` requires */
     unsigned wanted, count;          /* the argument of the last WAIT, and its reply */
@@ -189,16 +192,16 @@ static int send_round(struct kw_txn_replication *replication) {
     if (!replication->covered) {
         replication->start_us = kw_worker_now_us(link->worker);
         replication->durable = 0;
+        replication->offset = UINT64_MAX;
+        while (replication->later) {
+            struct kw_txn_transfer *transfer = replication->later;
+            replication->later = transfer->next;
+            transfer->next = replication->covered;
+            replication->covered = transfer;
+            if (replication->durable < transfer->run->replicas) replication->durable = transfer->run->replicas;
+        }
     } else if (wanted && wanted <= replication->count) {
         wanted = replication->count + 1; /* WAIT would return at once again */
-    }
-    while (replication->later) {
-        struct kw_txn_transfer *transfer = replication->later;
-        replication->later = transfer->next;
-        transfer->next = replication->covered;
-        replication->covered = transfer;
-        replication->offset = UINT64_MAX;
-        if (replication->durable < transfer->run->replicas) replication->durable = transfer->run->replicas;
     }
     for (const struct kw_txn_transfer *transfer = replication->covered; transfer; transfer = transfer->next)
         needs_barrier |= transfer->call->needs_barrier;

@@ -7,6 +7,7 @@ import time
 import pytest
 
 import harness
+from delay_relay import DelayRelay
 from harness import wait_until
 from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, TRANSFER, FaultTest, has_locks, has_record, multi, send
 
@@ -208,6 +209,43 @@ class Overload(ContentionTest):
         self.assertLess(time.monotonic() - began, 10)
         self.thaw(self.home)
         held()
+
+
+class LateAcknowledgments(DelayRelay):
+    def delay_of(self, data):
+        return self.seconds if b"$3\r\nACK" in data else 0
+
+
+class DistantReplica(FaultTest):
+    @classmethod
+    def pooled_cluster(cls):
+        cluster = harness.Cluster(3, 1, 5000)
+        cls.addClassCleanup(cluster.stop)
+        primary = cluster.primary_of(HOME)
+        [replica] = wait_until(lambda: cluster.replicas_of(primary), 30, "gossip to report the replica")
+        relay = cls.relay = LateAcknowledgments(primary.port, 0.25)
+        cls.addClassCleanup(relay.listener.close)
+        port = relay.listener.getsockname()[1]
+        primary("CONFIG", "SET", "cluster-announce-port", port)
+        wait_until(lambda: replica("ROLE")[2:4] == [port, b"connected"], 30, "replication through the relay")
+        return cluster
+
+    def setUp(self):
+        pass
+
+    @pytest.mark.core
+    def test_later_transactions_do_not_extend_the_wait_for_it(self):
+        def start(number):
+            client = self.client()
+            client.cmd("MSETNX", self.cluster.key(HOME, "a%d" % number), 1, self.cluster.key(PARTICIPANT, "b%d" % number), 1)
+            return client
+
+        clients = [start(0)]
+        while not select.select([clients[0].sock], [], [], 0.02)[0]:
+            self.assertLess(len(clients), 300, "the first transaction waits for as long as others arrive")
+            clients.append(start(len(clients)))
+        self.relay.seconds = 0
+        self.assertEqual([client.read() for client in clients], [1] * len(clients))
 
 
 class OneConnection(ContentionTest):
