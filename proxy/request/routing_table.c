@@ -115,7 +115,8 @@ static void mark_histories(struct kw_worker *worker, const struct kw_topology *o
             kw_features.handed_over(previous, by_index[topology->owner[slot]], slot);
     }
     for (unsigned i = 0; i < topology->node_count; i++)
-        kw_node_history_on_role(by_index[i], topology->nodes[i].primary || by_index[i]->serves_slots);
+        kw_node_history_on_role(by_index[i], topology->nodes[i].primary || by_index[i]->serves_slots,
+                                topology->nodes[i].config_epoch);
 }
 
 /* Resets the migrating slots to those in the topology. */

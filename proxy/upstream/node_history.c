@@ -57,8 +57,9 @@ static struct kw_link *find_waiting_link(const struct kw_node *node) {
     return link;
 }
 
-void kw_node_history_on_role(struct kw_node *node, bool primary) {
+void kw_node_history_on_role(struct kw_node *node, bool primary, uint64_t epoch) {
     struct kw_node_history *history = &node->history;
+    history->epoch = epoch;
     if (primary && history->role == KW_HISTORY_UNLISTED) history->role = KW_HISTORY_PRIMARY;
     if (primary || history->role == KW_HISTORY_REPLICA) return;
     history->role = KW_HISTORY_REPLICA;
@@ -112,13 +113,17 @@ int kw_node_history_probe(struct kw_link *link) {
     static const struct kw_reply_handler handler = {
         .reply = on_probe_reply, .lost = on_probe_lost, .keeps_reply = true};
     int err = kw_link_send_command(link, &handler, "INFO server persistence replication");
-    if (!err) link->node->history.probing = true;
-    return err;
+    if (err) return err;
+    link->node->history.probing = true;
+    link->node->history.probed_epoch = link->node->history.epoch;
+    return 0;
 }
 
 int kw_node_history_refresh(struct kw_link *link) {
     const struct kw_node_history *history = &link->node->history;
-    return history->disconnected || !history->replid2[0] ? kw_node_history_probe(link) : 0;
+    /* A repeated takeover changes only the epoch. If a later write revealed it, that write would be in doubt. */
+    bool is_stale = history->disconnected || history->epoch != history->probed_epoch;
+    return is_stale || !history->replid2[0] ? kw_node_history_probe(link) : 0;
 }
 
 void kw_node_history_tick(struct kw_link *link) {

@@ -20,8 +20,9 @@ struct kw_node_history {
     char replid2[KW_RUN_ID_LEN + 1]; /* since the node became a primary; "": unknown */
     /* A promoted replica keeps its role here until it owns a slot. */
     enum { KW_HISTORY_UNLISTED, KW_HISTORY_REPLICA, KW_HISTORY_PRIMARY } role;
-    bool disconnected; /* it may have restarted since run_id was read */
-    bool probing;      /* INFO is in flight */
+    uint64_t epoch, probed_epoch; /* its configuration epoch, now and when INFO was last sent */
+    bool disconnected;            /* it may have restarted since run_id was read */
+    bool probing;                 /* INFO is in flight */
 };
 
 /* A set of slots is approximated by 64 bits, each for a range. Returns the slot's bit. */
@@ -34,15 +35,15 @@ uint64_t kw_node_slot_ranges(const struct kw_worker *worker, const struct kw_nod
 
 /* Call before a slot's owner changes from `previous`, which may be NULL. `planned`: no write can have been lost. */
 void kw_node_history_on_new_owner(struct kw_node *node, struct kw_node *previous, bool planned);
-/* Records the role in a new topology, after its owners. A demotion closes the links that wait for replicas. */
-void kw_node_history_on_role(struct kw_node *node, bool primary);
+/* Records a new topology's role and epoch, after its owners. A demotion closes the links that wait for replicas. */
+void kw_node_history_on_role(struct kw_node *node, bool primary, uint64_t epoch);
 
 /*
  * Queues INFO, which updates the history and link->run before the next reply arrives. link->run stays 0 if the node is
  * busy. Returns 0 or KW_ENOMEM.
  */
 int kw_node_history_probe(struct kw_link *link);
-/* Does the same only if the history is incomplete. Call it before the link's first write. */
+/* Does the same only if the history is incomplete or stale. Call it before the link's first write. */
 int kw_node_history_refresh(struct kw_link *link);
 /* Completes the history of a node that was promoted or has finished loading. Call it on every tick. */
 void kw_node_history_tick(struct kw_link *link);

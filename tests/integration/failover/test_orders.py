@@ -42,7 +42,7 @@ class Base(harness.ProxyTest):
         self.meta.attach(self.cluster)
         # A shard that has lost its only replica cannot accept durable writes.
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 20000, "durable": self.REPLICAS - 1}
-        self.proxy = harness.Proxy(None, settings)
+        self.proxy = harness.Proxy(None, {**settings, **self.DIRECTIVES})
         self.addCleanup(self.proxy.stop)
         self.shard, self.other = self.cluster.nodes[::2], self.cluster.nodes[1]
         self.old = self.shard[0]
@@ -210,6 +210,24 @@ class TwoReplicas(Base):
 
 class OneReplica(TwoReplicas):
     REPLICAS = 1
+
+
+class IdleProxy(Base):
+    DIRECTIVES = {"workers": 1}
+
+    @pytest.mark.core
+    def test_a_later_durable_write_is_not_in_doubt(self):
+        successor = self.kill_primary()
+        monitor = self.enterContext(successor.client(timeout=30))
+        monitor.ok("MONITOR")
+        previous = successor.info("replication")["master_replid2"]
+        self.claim([successor])
+        wait_until(lambda: successor.info("replication")["master_replid2"] != previous, 30, "the next takeover")
+        wait_until(lambda: harness.replicas_online([successor]) == 1, 30, "its replica to reconnect")
+        while not monitor.read().endswith(b'"INFO" "server" "persistence" "replication"'):
+            pass  # the idle proxy checks the node by itself
+        self.assertEqual(self.c("GET", self.key), b"%d" % self.count)
+        self.assertEqual(self.c("INCR", self.key), self.count + 1)
 
 
 class Claims(Base):
