@@ -70,6 +70,17 @@ static bool has_final_result(const struct kw_record *record, const struct kw_rec
            request.op != KW_LOCK_ACQUIRE;
 }
 
+/* No client reuses a request ID. An ACQUIRE that does can replace the cached result of another request. */
+static bool loses_request_id(struct kw_entry_reader rest, const struct kw_record *record) {
+    struct kw_record later;
+    while (kw_entry_next(&rest, &later) > 0) {
+        if (memcmp(later.request_id, record->request_id, KW_REQUEST_ID_SIZE) == 0 &&
+            !has_final_result(&later, &(struct kw_record_result){0}))
+            return true;
+    }
+    return false;
+}
+
 static void apply_records(const uint8_t *data, size_t size) {
     static struct results first, again;
     struct kw_meta_state *meta = kw_meta_state_new();
@@ -93,6 +104,7 @@ static void apply_records(const uint8_t *data, size_t size) {
     for (unsigned i = 0; kw_entry_next(&reader, &record) > 0; i++) {
         static const unsigned char none[KW_REQUEST_ID_SIZE];
         if (memcmp(record.request_id, none, sizeof(none)) == 0 || !has_final_result(&record, &first.row[i])) continue;
+        if (loses_request_id(reader, &record)) continue;
         if (kw_meta_state_recovery_epoch(meta) > 0) break; /* a restore replaces the cached results */
         KW_ASSERT(first.row[i].code == again.row[i].code && first.row[i].version == again.row[i].version);
     }
