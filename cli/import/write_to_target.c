@@ -414,12 +414,12 @@ bool kw_import_confirm(struct kw_import_job *job, unsigned ms) {
 /* ---- Functions */
 
 /* Returns the reply to FUNCTION LIST, which is an error before Redis 7. */
-static redisReply *list_libraries(struct kw_import *import) {
-    const redisReply *libraries = kw_import_ask_source(import, import->source, "FUNCTION LIST WITHCODE");
+static redisReply *list_libraries(struct kw_import_job *job, redisContext *link, const char *address) {
+    const redisReply *libraries = kw_import_ask(job, link, address, "FUNCTION LIST WITHCODE");
     const char *error = kw_redis_error(libraries, NULL);
     if (error != NULL && strstr(error, "unknown command") == NULL)
-        kw_import_fail(import->job, "Cannot list the functions on %s: %s", import->address, error);
-    return kw_import_keep(import->job, libraries);
+        kw_import_fail(job, "Cannot list the functions on %s: %s", address, error);
+    return kw_import_keep(job, libraries);
 }
 
 /* Returns the code of an application's library, or NULL for one of Keyway's. */
@@ -445,7 +445,10 @@ void kw_import_note_libraries(struct kw_import_job *job) {
 
 static void load_library(struct kw_import_job *job, const redisReply *library) {
     const redisReply *code = code_of(library);
-    if (code == NULL || kw_import_failed(job)) return;
+    if (code == NULL) return;
+    /* A checksum of 0 can also mean that the target refused to list its libraries, which may be newer. */
+    if (job->libraries == 0) freeReplyObject(list_libraries(job, kw_import_control_link(job), job->options->target));
+    if (kw_import_failed(job)) return;
     const redisReply *reply = kw_import_ask_control(job, "FUNCTION LOAD REPLACE %b", code->str, (size_t)code->len);
     if (kw_redis_is(reply, REDIS_REPLY_ERROR))
         kw_import_fail(job,
@@ -457,7 +460,7 @@ static void load_library(struct kw_import_job *job, const redisReply *library) {
 void kw_import_copy_functions(struct kw_import_job *job) {
     for (struct kw_import *import = job->sources; import < job->sources + job->count && !kw_import_failed(job);
          import++) {
-        redisReply *libraries = list_libraries(import);
+        redisReply *libraries = list_libraries(job, import->source, import->address);
         uint64_t hash = checksum_of(libraries);
         for (size_t i = 0; hash != import->functions && i < kw_redis_len(libraries); i++)
             load_library(job, libraries->element[i]);
@@ -470,11 +473,11 @@ void kw_import_copy_functions(struct kw_import_job *job) {
 bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing, struct kw_str *name) {
     redisReply *copies = NULL;
     for (unsigned i = 0; i < job->count && name->len == 0; i++) {
-        redisReply *libraries = list_libraries(&job->sources[i]);
+        redisReply *libraries = list_libraries(job, job->sources[i].source, job->sources[i].address);
         KW_REDIS_FOREACH (library, libraries) {
             const char *own = kw_redis_map_string(library, "library_name");
             if (code_of(library) == NULL || name->len > 0) continue;
-            if (copies == NULL) copies = kw_import_keep(job, kw_import_ask_control(job, "FUNCTION LIST WITHCODE"));
+            if (copies == NULL) copies = list_libraries(job, kw_import_control_link(job), job->options->target);
             const redisReply *copy = kw_redis_find_map(copies, "library_name", own);
             if (copy == NULL ? or_missing
                              : strcmp(kw_redis_map_string(copy, "library_code"), code_of(library)->str) != 0)

@@ -325,6 +325,18 @@ class OneRun(ImportTest):
             self.assertEqual(new("FCALL", "version", 0), 3)
 
     @pytest.mark.core
+    def test_functions_that_cannot_be_listed_are_not_replaced(self):
+        code, old = "#!lua name=app\nredis.register_function('version', function() return %d end)", self.client()
+        self.addCleanup(old, "FUNCTION", "FLUSH")
+        self.send("ACL SETUSER default -function|list")
+        old.ok("SET", "a", 1)
+        self.run_cli(0, "--no-follow", command="export")  # without libraries, the permission is not needed
+        old.ok("FUNCTION", "LOAD", code % 1)
+        self.source("FUNCTION", "LOAD", code % 7)
+        self.assertIn("Cannot list the functions on", self.run_cli(1, "--no-follow", command="export"))
+        self.assertEqual(self.source("FCALL", "version", 0), 7)
+
+    @pytest.mark.core
     def test_export_wakes_a_server_whose_reply_is_late(self):
         class LateReply(DelayRelay):
             """Holds the reply to RESTORE until an empty command arrives."""
