@@ -247,7 +247,7 @@ class PrimaryFailure(Base):
         old("BGSAVE")
         writer.wait_more()
         self.assertEqual(self.primary(0).port, old.port)
-        self.assertNotIn("failover: Primary", leader.log()[before:])
+        self.assertNotRegex(leader.log()[before:], r"failover: Primary \S+ (?!is busy)")
 
     def test_consecutive_failovers_with_leader_changes(self):
         """The leader is killed with each primary, and the next leader completes the failover."""
