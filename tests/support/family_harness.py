@@ -48,8 +48,8 @@ class MovesTest(AttachedTest):
         self.stopping = threading.Event()
         self.addCleanup(self.stopping.set)
 
-    def connect(self, proxy):
-        c = self.proxies[proxy].client()
+    def connect(self, proxy, **kw):
+        c = self.proxies[proxy].client(**kw)
         self.addCleanup(c.close)
         return c
 
@@ -108,7 +108,8 @@ class MovesTest(AttachedTest):
         self.assertTrue(server.pipeline(reads) == [value for i in range(count) for value in (b"%d" % i, FUTURE_MS + i)])
 
     def start_change(self, *command, proxy=0):
-        return harness.Worker(lambda c: c(*command), self.connect(proxy))
+        """The test may hold the change up for any length of time, so the deadline is that of finish()."""
+        return harness.Worker(lambda c: c(*command), self.connect(proxy, timeout=3600))
 
     def phase(self):
         return (self.meta.leader().keyway("GET", "families", "change") or b"").decode().split(" ")[0]
