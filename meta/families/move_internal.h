@@ -57,7 +57,7 @@ struct kw_family_mover {
     enum kw_mover_step step;
     enum kw_mover_stage stage;
     enum kw_mover_phase phase;
-    bool is_recording, has_caught_up, cancels, restarts;
+    bool is_recording, is_entering_stage, has_caught_up, cancels, restarts;
     struct kw_families *from, *to; /* owned; NULL while there is no change */
     struct kw_str description;
     uint64_t sent_states;                        /* orders the states that have the same serial */

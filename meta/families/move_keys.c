@@ -12,13 +12,15 @@
 #include "base/clock.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/migration/operation_record.h"
+#include "cluster/restore.h"
 #include "meta/families/move_internal.h"
 #include "meta/proxies/registry.h"
+#include "meta/state/operations.h"
 
 enum {
     IDLE_MS = 250,
     GAP_MS = 8, /* between two steps, each of which takes a node a few milliseconds */
-    CONNECT_MS = 3000,
+    BRIEF_WAIT_MS = 3000,
     FORCED_STEP_MS = 5000, /* for draining, and then for each round */
     PROXIES_MS = 1000,     /* for them to move their subscriptions; this pause is better than lost notifications */
     ALARM_MS = 3000,
@@ -142,6 +144,11 @@ static void send_apply(struct kw_family_mover *mover, unsigned gap_ms) {
 
 /* ---- a change */
 
+/* A slot migration takes long, and itself waits for a change that has begun. */
+static uint64_t patience_ms(const struct kw_family_mover *mover) {
+    return kw_operations_is_migrating(kw_mover_state(mover)) ? BRIEF_WAIT_MS : PATIENCE_MS;
+}
+
 static void begin(struct kw_family_mover *mover) {
     KW_ASSERT(!mover->request && mover->step == KW_MOVER_IDLE);
     struct kw_mover_request *request = mover->request = STAILQ_FIRST(&mover->queue);
@@ -157,7 +164,7 @@ static void begin(struct kw_family_mover *mover) {
         if (strcmp(kw_families_text(mover->from), kw_families_text(mover->to)) != 0) kw_mover_record_result(mover);
     } else if (kw_mover_check_cluster(mover) || mover->outcome.status == KW_FAMILY_BUSY) {
         mover->step = KW_MOVER_CONNECTING;
-        mover->deadline_ms = kw_clock_ms() + CONNECT_MS;
+        mover->deadline_ms = kw_clock_ms() + patience_ms(mover);
         kw_family_round_connect(&mover->round, true);
         for (unsigned i = 0; i < mover->round.count; i++) { /* the checks are repeated after each round */
             mover->round.shards[i].progress = (struct kw_family_progress){0};
@@ -197,17 +204,16 @@ static void start_pause(struct kw_family_mover *mover) {
 }
 
 static void continue_copying(struct kw_family_mover *mover, const struct kw_family_progress *found, bool is_sent) {
-    if (mover->stage == KW_STAGE_PREPARE && !found->is_busy) {
-        if (found->copies)
-            start_pause(mover);
-        else
-            kw_mover_record_change(mover, KW_STAGE_COPY);
-    } else if ((is_sent || kw_mover_is_overdue(mover, found)) &&
+    /* A node that has restarted since the scan must find its keys again. */
+    bool is_prepared = mover->stage == KW_STAGE_PREPARE && found->is_done && !found->is_busy;
+    if (is_prepared && !found->copies) {
+        kw_mover_record_change(mover, KW_STAGE_COPY);
+    } else if ((is_prepared || is_sent || kw_mover_is_overdue(mover, found)) &&
                (!mover->pauses || kw_clock_ms() >= mover->resumed_ms + ALARM_MS)) {
         start_pause(mover);
     } else {
-        if (!found->is_busy || !mover->deadline_ms)
-            mover->deadline_ms = found->is_busy ? kw_clock_ms() + PATIENCE_MS : 0;
+        uint64_t wait_ms = mover->stage == KW_STAGE_PREPARE ? BRIEF_WAIT_MS : PATIENCE_MS;
+        if (!found->is_busy || !mover->deadline_ms) mover->deadline_ms = found->is_busy ? kw_clock_ms() + wait_ms : 0;
         send_next(mover, 1);
     }
 }
@@ -230,7 +236,8 @@ static void continue_frozen(struct kw_family_mover *mover, const struct kw_famil
 static void advance(struct kw_family_mover *mover, const struct kw_family_progress *found) {
     bool is_sent = mover->step == KW_MOVER_APPLYING && found->is_done && kw_family_round_is_applied(&mover->round);
     if (mover->step == (has_transfers(mover) ? KW_MOVER_APPLYING : KW_MOVER_WORKING)) mover->failing_ms = 0;
-    if (mover->step == KW_MOVER_RECORDING) {
+    mover->is_entering_stage = mover->step == KW_MOVER_RECORDING;
+    if (mover->is_entering_stage) {
         enter_stage(mover);
     } else if (mover->step == KW_MOVER_WORKING && has_transfers(mover)) {
         send_apply(mover, mover->paused_ms || (found->is_copied && !found->is_done) ? 0 : GAP_MS);
@@ -243,7 +250,6 @@ static void advance(struct kw_family_mover *mover, const struct kw_family_progre
     } else if (mover->phase == KW_NODES_DRAINING || !found->is_done) {
         send_next(mover, mover->paused_ms ? 1 : GAP_MS);
     } else if (mover->phase == KW_NODES_SCANNING) {
-        mover->deadline_ms = kw_clock_ms() + CONNECT_MS;
         enter_phase(mover, KW_NODES_COPYING);
     } else {
         kw_mover_record_result(mover);
@@ -271,23 +277,32 @@ static void abandon(struct kw_family_mover *mover) {
         kw_mover_record_change(mover, KW_STAGE_DISCARD);
 }
 
-/* Handles a failure that may pass. Only a copy that has taken long is worth another pause. */
+/* Handles a failure that may pass, such as an expired lease. It ends a pause, and repeats a step that has failed. */
 static void back_off(struct kw_family_mover *mover) {
-    enum { COPY_TO_PAUSE = 10 };
     uint64_t now = kw_clock_ms();
     if (!mover->failing_ms) mover->failing_ms = now;
-    bool gives_up = mover->paused_ms ? mover->pauses == PAUSES_MAX ||
-                                           now - mover->recorded_ms < COPY_TO_PAUSE * (now - mover->paused_ms)
-                                     : now - mover->failing_ms > PATIENCE_MS;
-    if (gives_up || mover->stage == KW_STAGE_PREPARE) {
+    if (mover->paused_ms ? mover->pauses == PAUSES_MAX : now - mover->failing_ms > patience_ms(mover)) {
         abandon(mover);
     } else if (mover->paused_ms || (mover->round.error[0] && !mover->round.waiting)) {
         if (mover->paused_ms) mover->resumed_ms = now;
         mover->paused_ms = mover->deadline_ms = 0;
         forget_failure(mover, false);
-        enter_phase(mover, KW_NODES_COPYING);
+        if (mover->is_entering_stage)
+            mover->step = KW_MOVER_RECORDING;
+        else if (mover->phase == KW_NODES_SCANNING)
+            send_next(mover, 0); /* entering this phase would restart the scan */
+        else
+            enter_phase(mover, KW_NODES_COPYING);
         mover->round.gap_ms = KW_MOVER_RETRY_MS;
     }
+}
+
+/* A transaction that has used up this pause may use up the next. Only a copy that has taken long is worth that risk. */
+static bool is_worth_another_pause(const struct kw_family_mover *mover, const struct kw_family_progress *found) {
+    enum { COPY_TO_PAUSE = 10 };
+    uint64_t now = kw_clock_ms(), pause_ms = now - mover->paused_ms;
+    bool has_stalled = now - mover->sent_ms > pause_ms / 2;
+    return !found->is_busy || has_stalled || now - mover->recorded_ms >= COPY_TO_PAUSE * pause_ms;
 }
 
 /* Checks a change that can still be abandoned. Returns false if it has handled a failure. */
@@ -301,12 +316,13 @@ static bool check_revocable(struct kw_family_mover *mover, bool has_new_shards) 
     } else if (has_new_shards || round->error[0]) {
         kw_mover_reject(mover, KW_FAMILY_BUSY, "%s", has_new_shards ? "the primaries have changed" : round->error);
         may_pass = !has_new_shards && !round->is_lost;
-        mover->restarts = !may_pass && mover->stage == KW_STAGE_COPY;
+        mover->restarts = has_new_shards || (round->is_lost && mover->stage == KW_STAGE_COPY);
     } else if (mover->deadline_ms && kw_clock_ms() >= mover->deadline_ms) {
         kw_mover_reject_late(mover);
-        may_pass = mover->paused_ms;
+        may_pass = mover->paused_ms && is_worth_another_pause(mover, &found);
     } else if (!kw_mover_check_cluster(mover)) {
-        may_pass = mover->outcome.status == KW_FAMILY_BUSY; /* such as a replica that is joining */
+        /* A replica may be joining, for example. A restore replaces the families that this change has edited. */
+        may_pass = mover->outcome.status == KW_FAMILY_BUSY && !kw_mover_version(mover, KW_RESTORE_KEY);
         if (may_pass && mover->step == KW_MOVER_CONNECTING) return false;
     } else if (kw_mover_check_keys(mover, &found)) {
         return true;
@@ -336,7 +352,7 @@ static bool check_irrevocable(struct kw_family_mover *mover, bool has_new_shards
 /* A node that misses this gets the families from kw_mover_reconcile(). */
 static void settle(struct kw_family_mover *mover) {
     mover->step = KW_MOVER_SETTLING;
-    mover->deadline_ms = kw_clock_ms() + CONNECT_MS;
+    mover->deadline_ms = kw_clock_ms() + BRIEF_WAIT_MS;
     for (unsigned i = 0; i < mover->round.count; i++)
         kw_mover_send_state(mover, &mover->round.shards[i], KW_NODES_SETTLED,
                             mover->outcome.error ? mover->from : mover->to);

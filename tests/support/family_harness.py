@@ -114,6 +114,10 @@ class MovesTest(AttachedTest):
     def phase(self):
         return (self.meta.leader().keyway("GET", "families", "change") or b"").decode().split(" ")[0]
 
+    def wait_until_paused(self, key):
+        with self.cluster.owner(harness.slot_of(key)).client() as node:
+            wait_until(lambda: isinstance(node("EXISTS", key), ReplyError), 30, "the keys to pause")
+
     def wait_for_replicas(self):
         """A replica that is still applying large writes can leave the in-sync set, which makes a change fail."""
         wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2, 30, "the replicas to catch up")

@@ -24,10 +24,6 @@ class LimitsTest(MovesTest):
     def family_lines(self):
         return self.meta.leader().keyway("GET", "families", "of-all-proxies") or b""
 
-    def wait_until_paused(self, key):
-        with self.cluster.owner(harness.slot_of(key)).client() as node:
-            wait_until(lambda: isinstance(node("EXISTS", key), ReplyError), 30, "the keys to pause")
-
     def assert_unchanged(self):
         """No name stays reserved either."""
         wait_until(lambda: self.phase() == "", 30, "the change to end")
@@ -217,15 +213,12 @@ class Pauses(LimitsTest):
         self.assertRegex(str(self.timed_change(lambda: self.c("GET", "app:0:key")).finish()), r"transaction uses its keys.*Try again\.$")
         self.assert_unchanged()
 
-    def test_lagging_replica_is_a_reason_to_try_again(self):
+    def test_lagging_replica_postpones_the_pause(self):
         replica = self.cluster.replicas_of(self.primaries()[0])[0]
         self.addCleanup(replica, "CLIENT", "UNPAUSE")
         change = self.timed_change(lambda: replica("CLIENT", "PAUSE", 600000, "WRITE"))
         replica("CLIENT", "UNPAUSE")
-        self.assertRegex(str(change.finish()), r"Try again\.$")
-        self.assert_unchanged()
-        self.wait_for_replicas()
-        self.c.ok(*SET)
+        self.assertEqual(change.finish(), b"OK")
         self.assert_filled(self.c, 100)
 
 

@@ -1,0 +1,91 @@
+"""A change of the key families outlasts the brief stalls and failures that are normal on a busy host."""
+
+import contextlib
+import time
+
+import pytest
+
+import harness
+from family_harness import DEL, SET, MovesTest
+from harness import wait_until
+
+KEYS = 100
+
+
+class BriefFailures(MovesTest):
+    def setUp(self):
+        super().setUp()
+        self.fill(KEYS)
+        self.wait_for_replicas()
+        self.primary, self.leader = self.primaries()[0], self.meta.leader()
+        self.abandoned = self.leader.log().count("Abandoned")
+
+    def assert_completed(self, change):
+        """The change has not started over either."""
+        self.assertEqual((change.finish(), self.leader.log().count("Abandoned")), (b"OK", self.abandoned))
+        self.assert_filled(self.c, KEYS)
+        self.assertEqual(self.stored(), sorted(("app:{%d}:key" if self.families() else "app:%d:key") % i for i in range(KEYS)))
+
+    def wait_for_retries(self, change, code):
+        before = self.primary.error_count(code)
+        wait_until(lambda: not change.is_alive() or self.primary.error_count(code) > before + 10, 30, "the leader to retry")
+
+    @contextlib.contextmanager
+    def primary_rules(self, *rules):
+        self.allow_moves(*rules, nodes=[self.primary])
+        try:
+            yield
+        finally:
+            self.allow_moves()
+
+    @contextlib.contextmanager
+    def lease_lost(self):
+        replica = self.cluster.replicas_of(self.primary)[0]
+        with self.primary_rules("-kw.lease"):  # the leader cannot stand in for the replica
+            replica.freeze()
+            try:
+                wait_until(lambda: self.primary.info("keyway")["keyway_lease"] == "expired", 30, "the lease to expire")
+                yield
+            finally:
+                replica.thaw()
+
+    @pytest.mark.core
+    def test_each_step_is_repeated(self):
+        steps = {"set", "start", "next", "apply"}
+        for step, command in zip(sorted(steps), (SET, DEL) * 2):
+            with self.primary_rules("-kw.move", *("+kw.move|" + other for other in steps - {step})):
+                change = self.start_change(*command)
+                self.wait_for_retries(change, "NOPERM")
+            self.assert_completed(change)
+
+    def test_lease_is_lost_before_the_copy(self):
+        with self.lease_lost():
+            change = self.start_change(*SET, "FORCE")
+            self.wait_for_retries(change, "LOADING")
+        self.assert_completed(change)
+
+    def test_lease_is_lost_during_the_pause(self):
+        names = ("app:%d:key" % i for i in range(KEYS, 2 * KEYS))
+        with self.locked(next(name for name in names if self.cluster.owner(harness.slot_of(name)) is not self.primary)):
+            change = self.start_change(*SET, "FORCE")
+            self.wait_until_paused("app:0:key")
+            with self.lease_lost():
+                self.wait_for_retries(change, "LOADING")
+        self.assert_completed(change)
+
+    def test_leader_stalls_during_the_pause(self):
+        self.addCleanup(self.leader.cont)
+        with self.locked("app:1:key"):
+            change = self.start_change(*SET)
+            self.wait_until_paused("app:0:key")
+            self.leader.stop()
+        time.sleep(2)  # the pause limit
+        self.leader.cont()
+        self.assert_completed(change)
+
+    def test_replica_lags_at_the_start(self):
+        replica = self.cluster.replicas_of(self.primary)[0]
+        replica("CLIENT", "PAUSE", 7000, "WRITE")
+        self.fill(KEYS)
+        time.sleep(2)  # longer than a lease
+        self.assert_completed(self.start_change(*SET))
