@@ -429,7 +429,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .examples = "# Allow keys such as limiter:{42}:hour again\n"
                  "keyway-cli families release limiter"},
 
-    {"families cancel", "Stop a running change of the key families",
+    {"families cancel", "Stop all pending changes of the key families",
      .description = "Keeps the previous families, and deletes the copies that have been made.",
      .examples = "# Stop a move that takes too long\n"
                  "keyway-cli families cancel"},

@@ -346,7 +346,7 @@ static int release(struct kw_cli_context *cli) {
 }
 
 static int cancel(struct kw_cli_context *cli) {
-    if (!kw_cli_change("cancel any running change of the key families")) return KW_EXIT_OK;
+    if (!kw_cli_change("cancel all pending changes of the key families")) return KW_EXIT_OK;
     return change(cli, "CANCEL", "Canceled the change. Its keys are moving back");
 }
 

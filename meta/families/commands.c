@@ -254,7 +254,7 @@ static void on_free(struct kw_api *api) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|family", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"keyway|family|cancel", 3, KW_API_WRITE, KW_API_NO_ID, handle_family_cancel, 0, "", "Stop the running change of the key families, and delete its copies."},
+    {"keyway|family|cancel", 3, KW_API_WRITE, KW_API_NO_ID, handle_family_cancel, 0, "", "Stop all pending changes of the key families, and delete their copies."},
     {"keyway|family|counts", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_counts, 0, "<id> [<worker> [<word> ...]]", "Store a proxy worker's key family counters, or return the counters of the other proxies."},
     {"keyway|family|del", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, DEL, "<name> [FORCE]", "Delete a key family, and move its keys back."},
     {"keyway|family|learn", -5, KW_API_WRITE, KW_API_NO_ID, kw_learning_handle_learn, 0, "<library> <prefix> [PAUSE <milliseconds>]", "Learn the key family of a job queue now, and move its keys."},

@@ -58,7 +58,7 @@ void kw_family_mover_close(struct kw_family_mover *mover);
 
 /* Queues a change. Its `done` runs exactly once, and never inline. */
 void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_family_request *request);
-/* Abandons the running change, and deletes its copies. Returns false if there is none, or if it is too late. */
+/* Abandons all changes, and deletes their copies. Returns false if none is running, or if it is too late. */
 bool kw_family_mover_cancel(struct kw_family_mover *mover);
 /* Returns why the running move is stalled, or NULL. Valid for this loop iteration. `mover` may be NULL. */
 const char *kw_family_mover_alarm(const struct kw_family_mover *mover);

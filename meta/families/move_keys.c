@@ -32,6 +32,8 @@ enum {
 
 /* ---- outcomes */
 
+static const struct kw_family_outcome canceled = {KW_FAMILY_FAILED, .error = "the change was canceled"};
+
 static void complete(struct kw_mover_request *request, const struct kw_family_outcome *outcome) {
     request->fields.done(request->fields.ctx, outcome);
     kw_free(request);
@@ -312,7 +314,7 @@ static bool check_revocable(struct kw_family_mover *mover, bool has_new_shards) 
     bool may_pass = false;
     mover->outcome = (struct kw_family_outcome){0};
     if (mover->cancels) {
-        kw_mover_reject(mover, KW_FAMILY_FAILED, "the change was canceled");
+        mover->outcome = canceled;
     } else if (has_new_shards || round->error[0]) {
         kw_mover_reject(mover, KW_FAMILY_BUSY, "%s", has_new_shards ? "the primaries have changed" : round->error);
         may_pass = !has_new_shards && !round->is_lost;
@@ -427,9 +429,19 @@ void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_fami
     if (mover->step == KW_MOVER_IDLE) kw_task_schedule(&mover->task, 0);
 }
 
+static void fail_queued(struct kw_family_mover *mover, const struct kw_family_outcome *outcome) {
+    for (struct kw_mover_request *request; (request = STAILQ_FIRST(&mover->queue));) {
+        STAILQ_REMOVE_HEAD(&mover->queue, link);
+        complete(request, outcome);
+    }
+}
+
+/* The queue has the same change again if its proxy has reconnected. */
 bool kw_family_mover_cancel(struct kw_family_mover *mover) {
     if (mover->step < KW_MOVER_CONNECTING || mover->step >= KW_MOVER_FINISHING) return false;
-    return mover->cancels = mover->stage != KW_STAGE_MOVE && mover->stage != KW_STAGE_CLEAN;
+    mover->cancels = mover->stage != KW_STAGE_MOVE && mover->stage != KW_STAGE_CLEAN;
+    if (mover->cancels) fail_queued(mover, &canceled);
+    return mover->cancels;
 }
 
 static void destroy(void *owner) {
@@ -455,8 +467,5 @@ void kw_family_mover_close(struct kw_family_mover *mover) {
     kw_family_round_connect(&mover->round, false);
     mover->outcome = lost;
     kw_mover_end_change(mover);
-    for (struct kw_mover_request *request; (request = STAILQ_FIRST(&mover->queue));) {
-        STAILQ_REMOVE_HEAD(&mover->queue, link);
-        complete(request, &lost);
-    }
+    fail_queued(mover, &lost);
 }

@@ -17,6 +17,10 @@ static struct kw_families *edit_undo(void *ctx, const struct kw_families *from, 
     struct kw_learning_job *job = ctx;
     const struct kw_arg name = kw_arg_of(job->queues[0].prefix);
     int index = kw_families_index(from, name);
+    if (index < 0 && job->pending) { /* a proxy that reconnects sends its command again */
+        job->share = 0;
+        return kw_mover_parse(kw_arg_of(kw_families_text(from)));
+    }
     if (index < 0 || !kw_families_learned(from, (size_t)index)) {
         kw_str_printf(text, "family '%s' has been deleted or replaced", name.data);
         return NULL;

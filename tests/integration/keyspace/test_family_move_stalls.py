@@ -89,3 +89,35 @@ class BriefFailures(MovesTest):
         self.fill(KEYS)
         time.sleep(2)  # longer than a lease
         self.assert_completed(self.start_change(*SET))
+
+
+class ResentCommands(MovesTest):
+    """A proxy sends its pending commands again after it has reconnected to the leader."""
+
+    def start_resent_change(self, *command):
+        change, leader = self.start_stalled_copy(*command), self.meta.leader()
+
+        def senders():
+            return {line.split()[0] for line in leader("CLIENT", "LIST").splitlines() if b"keyway|family|" + command[2].lower().encode() in line}
+
+        before, outages = senders(), self.proxies[0].log().count("Cannot connect to any metadata node")
+        with self.leader_stopped(lambda: True):
+            wait_until(lambda: self.proxies[0].log().count("Cannot connect to any metadata node") > outages, 30, "the proxy to disconnect")
+        wait_until(lambda: senders() - before, 30, "the command to arrive again")
+        return change
+
+    def test_deleting_a_learned_family_succeeds(self):
+        self.c.ok("HSET", "bull:mail:1", "data", 1)
+        self.c.ok("KEYWAY", "FAMILY", "LEARN", "bullmq", "bull:mail", "PAUSE", 60000)
+        change = self.start_resent_change(*DEL[:3], "bull:mail")
+        self.allow_moves()
+        self.assertEqual((change.finish(), self.stored()), (b"OK", ["bull:mail:1"]))
+
+    def test_a_canceled_change_stays_canceled(self):
+        self.fill(KEYS)
+        change = self.start_resent_change(*SET)
+        self.meta.leader().keyway("FAMILY", "CANCEL")
+        self.allow_moves()
+        self.assertIn("canceled", str(change.finish()))
+        wait_until(lambda: self.phase() == "", 30, "the change to end")
+        self.assertEqual(self.families(), [])
