@@ -460,7 +460,8 @@ static bool needs_shards(const struct info *info) {
 
 static void build_query(const struct info *info, struct kw_str *query) {
     if (info->with_sizes) {
-        kw_db_script_start_node_call(query, kw_lua_database_info, KW_DATABASES_MAX, 0, info->sections.argc);
+        kw_db_script_start_node_call(query, kw_lua_database_info, kw_server_limits(info->server)->databases, 0,
+                                     info->sections.argc);
     } else if (info->per_shard) {
         kw_resp_command(query, "INFO server memory persistence stats replication commandstats keyway_writes");
     } else {
@@ -484,9 +485,9 @@ void kw_cmd_info(struct kw_command_call *call) {
         return;
     }
     struct kw_str query = {0};
-    /* With several databases, the Keyspace section must be split by database. */
-    info->with_sizes =
-        info->redis && kw_server_limits(info->server)->databases > 1 && wants_section(info, "keyspace", true);
+    /* The Keyspace section must be split by database, and must omit the copies of a family's keys. */
+    bool maps_names = kw_server_limits(info->server)->databases > 1 || session->pipeline.ns;
+    info->with_sizes = info->redis && maps_names && wants_section(info, "keyspace", true);
     build_query(info, &query);
     struct kw_broadcast_options options = {
         .merge = on_shard_replies,

@@ -21,12 +21,14 @@ IGNORE_LOCKS = "redis.call('KW.ENTER') return redis.call(unpack(ARGV))"
 class MovesTest(AttachedTest):
     shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
     meta_directives = {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS}
+    databases = {"databases-spread": 2}
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.meta.leader().keyway("PUT", "config", "databases-spread", 2)
-        directives = {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET, "workers": 2, "databases-spread": 2}
+        for setting in cls.databases.items():
+            cls.meta.leader().keyway("PUT", "config", *setting)
+        directives = {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET, "workers": 2, **cls.databases}
         directives["request-timeout"] = 60000
         cls.directives = directives
         cls.proxies = [harness.Proxy(cls.cluster, directives) for _ in range(2)]

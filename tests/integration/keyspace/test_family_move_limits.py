@@ -156,6 +156,20 @@ class Copies(LimitsTest):
         self.assertEqual((change.finish(), self.c("MGET", "app:1:a", "app:2:a")), (b"OK", [b"tagged", b"plain"]))
 
 
+class OneDatabase(MovesTest):
+    databases = {"databases": 1}
+
+    def test_copies_are_not_counted(self):
+        self.fill(100)
+        self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|start", "+kw.move|next", nodes=self.primaries()[:1])
+        change = self.start_change(*SET)
+        wait_until(lambda: self.stored_count() > 100, 30, "the first copies")
+        self.assertEqual((self.c("DBSIZE"), self.c("EVAL", "return redis.call('DBSIZE')", 0)), (100, 100))
+        self.assertIn(b"db0:keys=100,", self.c("INFO", "keyspace"))
+        self.allow_moves()
+        self.assertEqual(change.finish(), b"OK")
+
+
 class Shutdown(MovesTest):
     @pytest.mark.core
     def test_a_pending_change_does_not_keep_its_proxy_running(self):
