@@ -32,7 +32,7 @@
 
 #define FAIL(link, err, ...) ((link)->code = kw_error_explain(err, (link)->error, sizeof((link)->error), __VA_ARGS__))
 
-enum { CONNECT_MS = 1000, PAUSE_MS = 50, ARGS_MAX = 16, ID_LEN = 32 };
+enum { CONNECT_MS = 1000, PAUSE_MS = 50, PATIENCE_MS = 60 * 1000, ARGS_MAX = 16, ID_LEN = 32 };
 
 /* Chooses between the proxies and the metadata nodes for the next command. */
 static void set_route(struct kw_cli_meta_link *link, bool relayed) {
@@ -336,7 +336,11 @@ const redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_c
     KW_ASSERT(mode != KW_CLI_META_WRITE || !kw_cli_is_dry_run());
     struct call call = {.mode = mode, .argv = argv, .lens = lens, .count = count};
     if (mode == KW_CLI_META_WRITE) kw_random_hex(call.id, sizeof(call.id));
-    redisReply *reply = run_call(link, &call);
+    uint64_t deadline_ms = kw_clock_ms() + (link->is_patient && link->connected ? PATIENCE_MS : 0);
+    redisReply *reply;
+    while ((reply = run_call(link, &call)) == NULL && kw_clock_ms() < deadline_ms &&
+           (link->code == KW_EUNREACHABLE || link->code == KW_ENOTLEADER))
+        kw_report_progress("Waiting for the metadata service (%s).", link->error);
     freeReplyObject(link->reply); /* not earlier, because the arguments may be part of it */
     link->reply = reply;
     return reply;

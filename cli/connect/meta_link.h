@@ -11,10 +11,11 @@
 
 struct kw_cli_meta_link {
     struct kw_cli_target target;
-    unsigned limit_ms;                /* for each call, including its retries; the caller may change it */
-    unsigned block_ms;                /* extra time for a reply, which the caller sets around a blocking command */
-    int code;                         /* of the last call that returned NULL */
-    char error[512];                  /* of that call */
+    unsigned limit_ms; /* for each call, including its retries; the caller may change it */
+    unsigned block_ms; /* extra time for a reply, which the caller sets around a blocking command */
+    bool is_patient;   /* set by a long operation, whose calls then wait up to a minute for an outage to end */
+    int code;          /* of the last call that returned NULL */
+    char error[512];   /* of that call */
     char node[KW_SEED_HOST_MAX + 16]; /* "host:port" of the node that was tried last */
 
     bool relayed; /* commands go through a proxy, with the permissions of its user */

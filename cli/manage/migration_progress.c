@@ -339,6 +339,7 @@ static void report_stuck(const struct progress *progress, const char *text) {
 /* Waits for the migration to finish. Returns KW_EXIT_FAILED if it is stuck. */
 static int follow_progress(struct kw_cli_meta_link *link, bool json) {
     struct progress progress = {.begun_ms = kw_clock_ms(), .reported_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
+    link->is_patient = true;
     for (bool active = true; active;) {
         redisReply *reply = kw_cli_meta_keep(link, kw_cli_meta_query(link, "OPS", "ops"));
         if (reply == NULL) return KW_EXIT_FAILED;

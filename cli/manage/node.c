@@ -325,6 +325,7 @@ static bool announce(const struct addition *add) {
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
     KW_ASSERT(!options->primary_is_planned || kw_cli_is_dry_run());
     struct addition add = {.options = options, .deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL};
+    link->is_patient = true;
     bool good = false;
     if (!kw_cli_cluster_read(&add.cluster, link, options->command)) goto out;
     if (options->replica_of != NULL && !options->primary_is_planned) {
@@ -535,6 +536,7 @@ static int resume_removal(const struct kw_cli_node_options *options, const struc
  */
 static bool wait_until_unlisted(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
                                 const char *id, enum reset_result *emptied) {
+    link->is_patient = true;
     uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
     struct kw_cli_cluster now = {0};
     bool gone = false;
@@ -651,6 +653,7 @@ static int rebuild(struct kw_cli_context *cli) {
     const char *address = kw_redis_map_string(node, "address");
     const char *primary = kw_redis_map_string(kw_cli_cluster_primary(&cli->cluster, node), "address");
     uint64_t deadline_ms = kw_clock_ms() + request.timeout_s * 1000ULL;
+    cli->meta->is_patient = true;
     if (cli->dry_run && !start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;
     if (!kw_cli_change("replace the data of %s with a new copy from %s", address, primary)) return KW_EXIT_OK;
     if (!start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;

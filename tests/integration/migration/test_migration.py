@@ -3,6 +3,7 @@ value and expiry, even if the metadata leader, the source or the target dies mid
 """
 
 import collections
+import contextlib
 import itertools
 import json
 import os
@@ -302,17 +303,20 @@ class Migration(harness.ProxyTest):
                 found += keys
         self.assertEqual({b"k%d" % i for i in range(KEYS)} - set(found), set())
 
-    def test_pause_and_resume(self):
+    def start_paused(self, slots):
         leader = self.meta.leader()
         share = leader("CONFIG", "GET", "move-share")
         leader("CONFIG", "SET", "move-share", 5)  # the migration must not finish before it is paused
         try:
-            self.start_migration(4000)
+            self.start_migration(slots)
             code, out, err = self.cli("ops", "pause")
         finally:
             leader("CONFIG", "SET", *share)
         self.assertEqual((code, err), (0, ""), out)
         wait_until(lambda: self.last()[1].startswith("move ready"), 10, "the current window to finish")
+
+    def test_pause_and_resume(self):
+        self.start_paused(4000)
         moved = self.last_moved()
         self.assertIn("; paused (run `keyway-cli ops resume` to continue)", self.cli("ops")[1])
         self.assertIn("paused=yes", json.loads(self.cli("ops", "--json")[1])[0]["detail"])
@@ -320,6 +324,23 @@ class Migration(harness.ProxyTest):
         self.assertEqual(self.last_moved(), moved)
         self.cli("ops", "resume")
         self.assertEqual(self.wait_finished()[0]["moved"], "4000")
+        self.check_integrity()
+
+    @pytest.mark.core
+    def test_watch_outlasts_an_outage_of_the_metadata_service(self):
+        self.start_paused(1000)
+        argv = [bin_path("keyway-cli"), "ops", "watch", "--meta", ",".join(self.meta.addresses())]
+        env = dict(os.environ, KEYWAY_META_SECRET=SECRET)
+        with subprocess.Popen(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as watch:
+            with contextlib.ExitStack() as outage:
+                outage.callback(wait_until, lambda: self.cli("ops", "resume")[0] == 0, 30, "a leader")
+                self.assertIn("paused", watch.stdout.readline())
+                for node in self.meta.nodes:
+                    node.stop()
+                    outage.callback(node.cont)
+                self.assertIn("Waiting for", next(line for line in watch.stdout if "metadata" in line))
+            self.assertIn("Migrated 1000 of 1000 slots", watch.stdout.read())
+        self.assertEqual(watch.returncode, 0)
         self.check_integrity()
 
     def test_dry_run_changes_nothing(self):
