@@ -59,6 +59,8 @@ static struct kw_link *find_waiting_link(const struct kw_node *node) {
 
 void kw_node_history_on_role(struct kw_node *node, bool primary, uint64_t epoch) {
     struct kw_node_history *history = &node->history;
+    /* A repeated takeover changes only the epoch. If a later write revealed it, that write would be in doubt. */
+    history->is_stale |= epoch != history->epoch;
     history->epoch = epoch;
     if (primary && history->role == KW_HISTORY_UNLISTED) history->role = KW_HISTORY_PRIMARY;
     if (primary || history->role == KW_HISTORY_REPLICA) return;
@@ -85,12 +87,15 @@ static void compare_promotion(struct kw_node *node, const struct kw_node_info *i
 
 static void on_probe_lost(struct kw_link *link, struct kw_request *req KW_UNUSED, bool sent KW_UNUSED) {
     link->node->history.probing = false;
+    link->node->history.is_stale = true;
 }
 
 static void on_probe_reply(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
     struct kw_node_history *history = &link->node->history;
-    history->probing = false;
-    if (kw_resp_is_error(head, len, "BUSY") || kw_resp_is_error(head, len, "LOADING")) return;
+    if (kw_resp_is_error(head, len, "BUSY") || kw_resp_is_error(head, len, "LOADING")) {
+        on_probe_lost(link, req, true);
+        return;
+    }
     struct kw_node_info info;
     char *text = kw_request_copy_reply(req), digits[RUN_DIGITS + 1] = "";
     bool valid = kw_node_info_parse(&info, text, req->reply.bytes);
@@ -105,6 +110,7 @@ static void on_probe_reply(struct kw_link *link, struct kw_request *req, const c
     /* Do not repeat a probe that the node denies. */
     history->disconnected = false;
     history->probing = !valid;
+    history->is_stale |= valid && (info.loading || kw_node_info_is_replica(&info));
     memcpy(history->run_id, info.run_id, sizeof(history->run_id));
     if (valid) compare_promotion(link->node, &info);
 }
@@ -115,21 +121,19 @@ int kw_node_history_probe(struct kw_link *link) {
     int err = kw_link_send_command(link, &handler, "INFO server persistence replication");
     if (err) return err;
     link->node->history.probing = true;
-    link->node->history.probed_epoch = link->node->history.epoch;
+    link->node->history.is_stale = false;
     return 0;
 }
 
 int kw_node_history_refresh(struct kw_link *link) {
     const struct kw_node_history *history = &link->node->history;
-    /* A repeated takeover changes only the epoch. If a later write revealed it, that write would be in doubt. */
-    bool is_stale = history->disconnected || history->epoch != history->probed_epoch;
-    return is_stale || !history->replid2[0] ? kw_node_history_probe(link) : 0;
+    return history->is_stale || history->disconnected || !history->replid2[0] ? kw_node_history_probe(link) : 0;
 }
 
 void kw_node_history_tick(struct kw_link *link) {
     const struct kw_node *node = link->node;
     bool is_shared = link->kind < KW_LINK_SHARED_KINDS && !link->owner && !link->borrower && !link->retiring;
-    if (is_shared && !link->held && node->serves_slots && !node->busy.since_us && !node->history.probing)
+    if (is_shared && !link->held && node->serves_slots && !node->history.probing)
         (void)kw_node_history_refresh(link); /* the next tick tries again */
 }
 

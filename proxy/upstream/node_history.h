@@ -20,9 +20,10 @@ struct kw_node_history {
     char replid2[KW_RUN_ID_LEN + 1]; /* since the node became a primary; "": unknown */
     /* A promoted replica keeps its role here until it owns a slot. */
     enum { KW_HISTORY_UNLISTED, KW_HISTORY_REPLICA, KW_HISTORY_PRIMARY } role;
-    uint64_t epoch, probed_epoch; /* its configuration epoch, now and when INFO was last sent */
-    bool disconnected;            /* it may have restarted since run_id was read */
-    bool probing;                 /* INFO is in flight */
+    uint64_t epoch;    /* its configuration epoch */
+    bool is_stale;     /* the epoch has changed since INFO was last sent, or that INFO has not shown a primary */
+    bool disconnected; /* it may have restarted since run_id was read */
+    bool probing;      /* INFO is in flight */
 };
 
 /* A set of slots is approximated by 64 bits, each for a range. Returns the slot's bit. */

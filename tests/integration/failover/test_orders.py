@@ -229,6 +229,28 @@ class IdleProxy(Base):
         self.assertEqual(self.c("GET", self.key), b"%d" % self.count)
         self.assertEqual(self.c("INCR", self.key), self.count + 1)
 
+    @pytest.mark.core
+    def test_a_check_that_finds_the_node_busy_is_repeated(self):
+        successor = self.kill_primary()
+        previous = successor.info("replication")["master_replid2"]
+        successor("CONFIG", "SET", "busy-reply-threshold", 10)
+        self.proxy.proc.send_signal(signal.SIGSTOP)
+        self.addCleanup(self.proxy.proc.send_signal, signal.SIGCONT)
+        self.claim([successor])
+        wait_until(lambda: successor.info("replication")["master_replid2"] != previous, 30, "the next takeover")
+        wait_until(lambda: harness.replicas_online([successor]) == 1, 30, "its replica to reconnect")
+        epoch = successor("CLUSTER", "INFO").split(b"cluster_my_epoch:")[1].split()[0]
+        wait_until(lambda: self.rows()[successor.id]["epoch"] == int(epoch), 30, "the service to record the epoch")
+        monitor = self.enterContext(successor.client(timeout=10))
+        script = "local stop = redis.call('TIME')[1] + 2 while redis.call('TIME')[1] + 0 < stop do end"
+        monitor.send(harness.encode("EVAL", script, 0) + harness.encode("MONITOR"))
+        self.proxy.proc.send_signal(signal.SIGCONT)
+        self.assertEqual(monitor.read_n(2), [None, b"OK"])
+        while not monitor.read().endswith(b'"INFO" "server" "persistence" "replication"'):
+            pass
+        self.assertEqual(self.c("GET", self.key), b"%d" % self.count)
+        self.assertEqual(self.c("INCR", self.key), self.count + 1)
+
 
 class Claims(Base):
     @pytest.mark.core
