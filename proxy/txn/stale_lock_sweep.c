@@ -101,7 +101,7 @@ static void on_slots(struct kw_internal_call *own, char *text, size_t len) {
         kw_free(sweep);
 }
 
-/* Such a node would reply -BUSY, which 'script-kill-after' would mistake for progress. */
+/* Such a node would reply -BUSY, and 'script-kill-after' would mistake a new link's login for progress. */
 static bool runs_long_script(const struct kw_node *node) {
     for (const struct kw_link *link = node->all; link; link = link->next) {
         if (link->held) return true;

@@ -217,6 +217,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
     if (kw_link_is_closing(link)) return;
     if (KW_UNLIKELY(!link->last_read_us) && kw_login_is_refused(link, link->worker->rbuf->data, len)) return;
     link->last_read_us = kw_worker_now_us(link->worker);
+    if (!kw_reply_is_node_busy(link->worker->rbuf->data, len)) link->node->busy.free_us = link->last_read_us;
     if (KW_UNLIKELY(link->login != NULL)) {
         kw_login_bytes(link, link->worker->rbuf->data, len);
         if (!link->login) start_next_handshake(link);

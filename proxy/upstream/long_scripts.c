@@ -29,10 +29,7 @@ static bool is_native_function(const struct kw_request *req) {
 
 /* Returns how long the node has been blocked, as far as this worker knows. */
 static uint64_t occupied_us(const struct kw_node *node, uint64_t now_us) {
-    uint64_t since_us = node->busy.since_us;
-    for (const struct kw_link *link = node->all; link && !node->busy.since_us; link = link->next) {
-        if (link->last_read_us > since_us) since_us = link->last_read_us;
-    }
+    uint64_t since_us = node->busy.since_us ? node->busy.since_us : node->busy.free_us;
     return now_us > since_us ? now_us - since_us : 0;
 }
 

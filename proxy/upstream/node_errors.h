@@ -51,6 +51,7 @@ bool kw_node_outage_explain(const struct kw_worker *worker, const struct kw_node
 struct kw_node_busy {
     uint64_t since_us; /* earliest known start; 0: not busy */
     uint64_t seen_us;  /* time of the last BUSY reply */
+    uint64_t free_us;  /* time of the last other reply */
     uint64_t try_us;   /* when the next request may probe */
     char text[96];     /* the error, without "-" and CRLF */
 };
