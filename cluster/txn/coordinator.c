@@ -24,7 +24,6 @@ enum {
     MAX_BACKOFF_US = 4000,
     MAX_RETRY_DELAY_US = 20000,
     DEADLOCK_CHECK_US = 50 * 1000,
-    RENEW_US = 100 * 1000,
     RETRY_GRACE_US = 500 * 1000,     /* covers two rounds of WAIT on the step's connection */
     TOKEN_WAIT_US = 200 * 1000,      /* for an unavailable token, before the script runs without it */
     ABANDON_US = 5 * 1000 * 1000,    /* after the timeout, before the rest is left to a recovery */
@@ -151,7 +150,6 @@ void kw_txn_drop_copy(struct kw_txn *txn) {
 
 static void reset_attempt(struct kw_txn *txn) {
     txn->summary.attempts++;
-    txn->crash.alone_until_us = txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
     txn->attempt = (struct kw_txn_attempt){.started_us = txn->time.now_us};
     kw_txn_rewind_hops(&txn->hops);
     txn->hops.has_written = txn->hops.locked_on_demand = txn->hops.deadlocked = txn->hops.takes_lock =
@@ -608,7 +606,7 @@ struct kw_txn *kw_txn_create(struct kw_txn_program *program, const struct kw_txn
     txn->time = *time;
     txn->since_ms = time->wall_ms;
     txn->attempt.started_us = txn->progress_us = time->now_us;
-    txn->renew_us = time->now_us + RENEW_US;
+    txn->renew_us = time->now_us + KW_TXN_RENEW_US;
     txn->deadline_ms = KW_TXN_DEADLINE_MS;
     txn->heartbeat = -1;
     txn->summary.better_home = SIZE_MAX;
@@ -668,8 +666,10 @@ void kw_txn_free(struct kw_txn *txn) {
     kw_free(txn);
 }
 
+/* Recoveries can see the record while BEGIN still waits for replicas. */
 static bool needs_heartbeat(const struct kw_txn *txn) {
-    return txn->attempt.committed && txn->phase < KW_PHASE_RELEASING_HOME && !txn->renewal;
+    bool is_committing = txn->phase == KW_PHASE_BEGINNING && txn->attempt.distributed;
+    return (is_committing || txn->attempt.committed) && txn->phase < KW_PHASE_RELEASING_HOME && !txn->renewal;
 }
 
 /* A BEGIN in flight would leave the outcome in doubt, so one that starts just before the timeout gets time to fail. */
@@ -702,7 +702,7 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
         txn->unsent = step->next;
         txn->outstanding++;
     } else if (needs_heartbeat(txn) && time->now_us >= txn->renew_us) {
-        txn->renew_us = time->now_us + RENEW_US;
+        txn->renew_us = time->now_us + KW_TXN_RENEW_US;
         step = txn->renewal = kw_txn_renewal_step(txn);
     }
     return step ? &step->call : NULL;
@@ -713,8 +713,8 @@ void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn
     struct kw_txn_step *step = KW_CONTAINER_OF(call, struct kw_txn_step, call);
     txn->time = *time;
     if (step == txn->renewal) {
-        if (outcome == KW_TXN_REPLIED && kw_txn_is_success(reply) && time->now_us < txn->crash.alone_until_us)
-            txn->crash.alone_until_us = txn->renew_us + (KW_TXN_HEARTBEAT_TIMEOUT_US - RENEW_US);
+        if (outcome == KW_TXN_REPLIED && kw_txn_delays_recovery(reply) && time->now_us < txn->crash.alone_until_us)
+            txn->crash.alone_until_us = txn->renew_us + (KW_TXN_HEARTBEAT_TIMEOUT_US - KW_TXN_RENEW_US);
         txn->renewal = NULL;
         kw_txn_step_free(step);
         return;

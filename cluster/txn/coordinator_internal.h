@@ -12,6 +12,7 @@
 
 enum {
     KW_TXN_MAX_DEADLINE_MS = 16000,
+    KW_TXN_RENEW_US = 100 * 1000,
     KW_TXN_HEARTBEAT_TIMEOUT_US = 400 * 1000, /* without a heartbeat, before a recovery takes over */
 };
 
@@ -261,8 +262,8 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
 /* Gives each command that was added to the program an empty entry in txn->replies, which has `count` so far. */
 void kw_txn_grow_replies(struct kw_txn *txn, size_t count);
 
-/* Returns true if a step's reply has the status OK. */
-bool kw_txn_is_success(const struct kw_arg *reply);
+/* Returns true if a heartbeat has renewed the record, or has found none that a recovery could be timing. */
+bool kw_txn_delays_recovery(const struct kw_arg *reply);
 
 /* Returns a static message for the client that explains why a node with this status rejects locks. */
 const char *kw_txn_lock_failure(enum kw_txn_status status);

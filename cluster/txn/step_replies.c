@@ -78,9 +78,10 @@ static struct step_reply split_reply(const struct kw_arg *reply) {
     return parts;
 }
 
-bool kw_txn_is_success(const struct kw_arg *reply) {
+bool kw_txn_delays_recovery(const struct kw_arg *reply) {
     struct step_reply parts = split_reply(reply);
-    return parse_status(kw_resp_take_string(&parts.fields)) == KW_STATUS_OK;
+    enum kw_txn_status status = parse_status(kw_resp_take_string(&parts.fields));
+    return status == KW_STATUS_OK || status == KW_STATUS_GONE;
 }
 
 /* Stores one command's reply. That is a string of raw RESP, the number of a script's result, or 0 if it is lost. */

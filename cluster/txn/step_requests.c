@@ -483,6 +483,9 @@ static void plan_begin(struct kw_txn *txn) {
         if (!may_write && !txn->attempt.distributed) make_read_only(step);
     }
     step->call.replicate = will_lock || (txn->options.durable && may_write);
+    /* Creating the record counts as the first heartbeat. */
+    txn->renew_us = txn->time.now_us + KW_TXN_RENEW_US;
+    txn->crash.alone_until_us = txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
     if (txn->options.client_watches && !txn->watches_consumed) {
         step->call.kind = KW_TXN_CALL_GUARDED_SCRIPT;
         txn->watches_consumed = true;
@@ -587,7 +590,7 @@ static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step) {
 }
 
 struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn) {
-    KW_ASSERT(!txn->renewal && txn->attempt.committed);
+    KW_ASSERT(!txn->renewal && (txn->attempt.committed || txn->phase == KW_PHASE_BEGINNING));
     struct kw_txn_step *step = new_step(txn, txn->home_slot);
     put_renewal(txn, step);
     return step;

@@ -211,6 +211,18 @@ class Overload(ContentionTest):
         held()
 
 
+class LongScript(FaultTest):
+    @pytest.mark.core
+    def test_rejected_heartbeats_do_not_postpone_script_kill_after(self):
+        client = self.coordinator_client(**{"script-kill-after": 1000})
+        self.addCleanup(self.home, "CONFIG", "SET", *self.home("CONFIG", "GET", "busy-reply-threshold"))
+        self.home("CONFIG", "SET", "busy-reply-threshold", 50)
+        script = "redis.call('GET', KEYS[1]) for i = 1, 2e9 do end " + TRANSFER
+        reply = send(client, [("EVAL", script, 2, self.a, self.b)])
+        self.assertIn("killed", str(reply()))
+        self.assertEqual(self.balances(), [100, 100])
+
+
 class LateAcknowledgments(DelayRelay):
     def delay_of(self, data):
         return self.seconds if b"$3\r\nACK" in data else 0
@@ -231,7 +243,20 @@ class DistantReplica(FaultTest):
         return cluster
 
     def setUp(self):
-        pass
+        self.relay.seconds = 0.25
+
+    @pytest.mark.core
+    def test_a_slow_commit_is_not_mistaken_for_a_crash(self):
+        """A new primary would record each attempt, and run only one such transaction at a time."""
+        self.relay.seconds = 0.5
+        participant, client = self.cluster.primary_of(PARTICIPANT), self.client()
+        monitor = self.enterContext(participant.client(timeout=30))
+        monitor.ok("MONITOR")
+        self.assertEqual(client("MSETNX", self.cluster.key(HOME, "a"), 1, self.cluster.key(PARTICIPANT, "b"), 1), 1)
+        participant("ECHO", "finished")
+        steps = list(itertools.takewhile(lambda line: not line.endswith(b'"finished"'), iter(monitor.read, None)))
+        self.assertTrue([step for step in steps if b"can_lock " in step])
+        self.assertFalse([step for step in steps if b"repeated " in step])
 
     @pytest.mark.core
     def test_later_transactions_do_not_extend_the_wait_for_it(self):

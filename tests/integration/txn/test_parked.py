@@ -209,9 +209,10 @@ class WithRestarts(ParkedTest):
         home.thaw()
 
         def heartbeats():
-            return [home("EVAL", ENTER_AND_CALL, 0, "HEXISTS", record, "heartbeat") for record in home("KEYS", "keyway:{*}txn:*")]
+            counts = [home("EVAL", ENTER_AND_CALL, 0, "HGET", record, "heartbeat") for record in home("KEYS", "keyway:{*}txn:*")]
+            return [int(count or 0) > 1 for count in counts]  # the first one can precede the reply to BEGIN
 
-        wait_until(lambda: heartbeats() == [1] * (1 + len(keys)), what="all transactions to send their next steps")
+        wait_until(lambda: heartbeats() == [True] * (1 + len(keys)), what="all transactions to send their next steps")
         self.node.kill()
         self.restart(self.node)
         self.kill_in_step(self.node)
