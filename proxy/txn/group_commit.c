@@ -14,7 +14,6 @@
 #include "proxy/request/active.h"
 #include "proxy/request/async.h"
 #include "proxy/txn/scheduler_internal.h"
-#include "proxy/upstream/upstream.h"
 
 /* A node runs its part of a batch in one step, and serves nobody else meanwhile. */
 enum { MAX_KEYS = 1000, MAX_BYTES = 256 * 1024 };
@@ -142,15 +141,6 @@ void kw_txn_batch_absorb(struct kw_txn_run *run, struct kw_txn_run *other) {
     kw_txn_absorb(run->txn, other->txn);
     append(&run->batch, &other->batch);
     kw_txn_run_free(other);
-}
-
-bool kw_txn_batch_would_stall(const struct kw_txn_run *run) {
-    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    for (size_t i = 0; i < program->key_count; i++) {
-        const struct kw_node *node = kw_worker_owner(run->scheduler->worker, program->keys[i]->slot);
-        if (!node || !kw_node_is_responsive(node) || kw_txn_replication_is_stalled(run->scheduler, node)) return true;
-    }
-    return false;
 }
 
 /* Sets the member's reply, which stays empty if the batch was canceled. Returns false if it is not known yet. */

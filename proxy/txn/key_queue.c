@@ -8,7 +8,7 @@
  *
  * Runs also take turns on the nodes' time. If all of them started at once, they would miss their deadlines and start
  * over, and other clients' commands would wait behind their steps. Small and large runs are limited separately, so that
- * a small one does not wait for a queue of large ones.
+ * a small one does not wait for a queue of large ones. So are the runs that need a stalled shard.
  */
 #include <stdatomic.h>
 
@@ -18,9 +18,11 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/scheduler_internal.h"
+#include "proxy/upstream/upstream.h"
 
 /* The unit of load is the work of locking one key. */
 enum { BASE_LOAD = 4, LARGE_LOAD = 40, LOAD_PER_SHARD = 1000, COMMANDS_PER_LOAD = 8, BYTES_PER_LOAD = 2048 };
+enum { STALL_MEMORY_US = 2 * 1000 * 1000 }; /* longer than it takes the next run to stall */
 
 enum use { LOCKED, AT_HOME, AT_HOME_OF_BATCH, USE_COUNT };
 
@@ -37,7 +39,7 @@ struct hold {
     enum use use;
 };
 
-static atomic_size_t total_load[2]; /* the sums of the schedulers' `load` */
+static atomic_size_t total_load[KW_LOAD_CLASSES]; /* the sums of the schedulers' `load` */
 
 /* ---- Claims */
 
@@ -150,30 +152,58 @@ static size_t load_of(const struct kw_txn_run *run) {
            program->frames.len / BYTES_PER_LOAD;
 }
 
+static uint64_t shard_bit(const struct kw_txn_run *run, const struct kw_txn_key *key) {
+    return 1ULL << run->scheduler->worker->routes.owner[key->slot] % 64;
+}
+
+/* Returns the shards that would delay the run now. */
+static uint64_t unresponsive_shards_of(const struct kw_txn_run *run) {
+    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
+    uint64_t shards = 0;
+    for (size_t i = 0; i < program->key_count; i++) {
+        const struct kw_node *node = kw_worker_owner(run->scheduler->worker, program->keys[i]->slot);
+        if (!node || !kw_node_is_responsive(node) || kw_txn_replication_is_stalled(run->scheduler, node))
+            shards |= shard_bit(run, program->keys[i]);
+    }
+    return shards;
+}
+
+static bool has_recent_stall(const struct kw_txn_scheduler *scheduler) {
+    return kw_worker_now_us(scheduler->worker) - scheduler->stalled_us < STALL_MEMORY_US;
+}
+
+/* If all shards respond, the last run may have stalled on a lock, on any of its shards. */
+static bool may_stall(const struct kw_txn_run *run) {
+    const struct kw_txn_scheduler *scheduler = run->scheduler;
+    if (!has_recent_stall(scheduler)) return false;
+    if (scheduler->unresponsive_shards) return (run->shards & scheduler->unresponsive_shards) != 0;
+    return !(scheduler->stalled_shards & ~run->shards);
+}
+
+static unsigned load_class_of(const struct kw_txn_run *run) {
+    return (load_of(run) >= LARGE_LOAD ? KW_LOAD_LARGE : 0) | (may_stall(run) ? KW_LOAD_STALLED : 0);
+}
+
 /* Returns true if no run has stalled since this one was queued. */
 static bool queue_has_moved(const struct kw_txn_run *run) {
     return !run->is_queued || run->timing.locking_since_us > run->scheduler->stalled_us;
 }
 
-/*
- * A worker can always use its share of the limit, because the others pass their turns on to their own runs. A run that
- * may not need a stalled shard is exempt, because each one in front of it could stall in turn.
- */
+/* A worker can always use its share of the limit, because the others pass their turns on to their own runs. */
 static bool has_room(const struct kw_txn_run *run) {
     const struct kw_txn_scheduler *scheduler = run->scheduler;
     const struct kw_topology *topology = scheduler->worker->topology;
     size_t limit = topology ? (size_t)topology->primary_count * LOAD_PER_SHARD : SIZE_MAX;
-    bool is_large = load_of(run) >= LARGE_LOAD;
-    if (scheduler->load[is_large] * scheduler->worker->server->worker_count <= limit) return true;
-    if (!queue_has_moved(run) && scheduler->stalled_shards & ~run->shards) return true;
-    return atomic_load(&total_load[is_large]) < limit;
+    unsigned load_class = load_class_of(run);
+    if (scheduler->load[load_class] * scheduler->worker->server->worker_count <= limit) return true;
+    return atomic_load(&total_load[load_class]) < limit;
 }
 
 static void set_load(struct kw_txn_run *run, size_t load) {
     if (load == run->load) return;
-    bool is_large = (load ? load : run->load) >= LARGE_LOAD;
-    run->scheduler->load[is_large] += load - run->load;
-    atomic_fetch_add(&total_load[is_large], load - run->load);
+    if (!run->load) run->load_class = load_class_of(run);
+    run->scheduler->load[run->load_class] += load - run->load;
+    atomic_fetch_add(&total_load[run->load_class], load - run->load);
     run->load = load;
 }
 
@@ -187,7 +217,7 @@ static void gather(struct kw_txn_run *run) {
     struct kw_txn_run *next;
     for (struct kw_txn_run *other = TAILQ_NEXT(run, queue_entry); other; other = next) {
         next = TAILQ_NEXT(other, queue_entry);
-        if (kw_txn_batch_attracts(run, other) && can_use(run, other->txn) && !kw_txn_batch_would_stall(other))
+        if (kw_txn_batch_attracts(run, other) && can_use(run, other->txn) && !unresponsive_shards_of(other))
             kw_txn_batch_absorb(run, other);
     }
 }
@@ -196,8 +226,7 @@ static void gather(struct kw_txn_run *run) {
 void kw_txn_queue_add(struct kw_txn_run *run) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    for (size_t i = 0; i < program->key_count; i++)
-        run->shards |= 1ULL << scheduler->worker->routes.owner[program->keys[i]->slot] % 64;
+    for (size_t i = 0; i < program->key_count; i++) run->shards |= shard_bit(run, program->keys[i]);
     if (!kw_txn_will_lock(run->txn)) {
         kw_txn_run_wake(run);
     } else if (!run->batch.first && !scheduler->queue_due && has_room(run) && can_use(run, run->txn)) {
@@ -217,7 +246,7 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
     for (struct kw_txn_run *run = TAILQ_FIRST(&scheduler->queue); run; run = next) {
         (void)drop_claims(run, false);
         bool starts = has_room(run) && can_use(run, run->txn);
-        bool is_canceled = starts && run->batch.first && kw_txn_batch_would_stall(run) && kw_txn_cancel(run->txn);
+        bool is_canceled = starts && run->batch.first && unresponsive_shards_of(run) && kw_txn_cancel(run->txn);
         if (starts && run->batch.first && !is_canceled) gather(run);
         if (starts && !is_canceled) take_turn(run);
         if (!starts && run == TAILQ_FIRST(&scheduler->queue)) take_claims(run, true);
@@ -232,6 +261,8 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
 }
 
 void kw_txn_queue_note_stall(const struct kw_txn_run *run) {
+    if (!has_recent_stall(run->scheduler)) run->scheduler->unresponsive_shards = 0;
+    run->scheduler->unresponsive_shards |= unresponsive_shards_of(run);
     run->scheduler->stalled_us = kw_worker_now_us(run->scheduler->worker);
     run->scheduler->stalled_shards = run->shards;
 }

@@ -50,6 +50,9 @@ struct kw_txn_batch {
     size_t count, keys, bytes; /* of all that it has had */
 };
 
+/* Each combination of these bits is a class of runs with its own limit on their load (key_queue.c). */
+enum { KW_LOAD_LARGE = 1, KW_LOAD_STALLED = 2, KW_LOAD_CLASSES = 4 };
+
 /* A transaction in progress. */
 struct kw_txn_run {
     LIST_ENTRY(kw_txn_run) entry;
@@ -71,6 +74,7 @@ struct kw_txn_run {
     TAILQ_ENTRY(kw_txn_run) queue_entry;
     struct kw_str claims; /* owned array */
     size_t load;          /* its share of scheduler->load */
+    unsigned load_class;  /* and its index there */
     uint64_t shards;      /* a bit for each shard that it uses, modulo 64 */
     bool is_queued;       /* it has not started */
     bool spares_home;     /* it is expected not to lock the keys on its home shard */
@@ -112,9 +116,10 @@ struct kw_txn_scheduler {
     /* key_queue.c */
     TAILQ_HEAD(, kw_txn_run) queue; /* the runs that wait for keys, oldest first */
     struct kw_table claims;         /* owned; by the hash of a key */
-    size_t load[2];                 /* of the small and the large runs whose turn it is */
+    size_t load[KW_LOAD_CLASSES];   /* of the runs whose turn it is */
     uint64_t stalled_us;            /* when a run last had to give up its turn */
     uint64_t stalled_shards;        /* those of that run */
+    uint64_t unresponsive_shards;   /* those that have caused the latest series of stalls */
     bool queue_due;                 /* one of them may be able to start */
 
     /* group_commit.c */
@@ -176,8 +181,6 @@ void kw_txn_batch_submit(struct kw_txn_scheduler *scheduler);
 bool kw_txn_batch_attracts(const struct kw_txn_run *run, const struct kw_txn_run *other);
 /* Does that, and frees `other`. */
 void kw_txn_batch_absorb(struct kw_txn_run *run, struct kw_txn_run *other);
-/* Returns true if the run's program needs a shard that would delay it now. */
-bool kw_txn_batch_would_stall(const struct kw_txn_run *run);
 /* Hands each member whose outcome is known back to its client's worker. `reply` is the batch's own, or NULL. */
 void kw_txn_batch_report(struct kw_txn_run *run, const struct kw_str *reply);
 

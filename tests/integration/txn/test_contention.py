@@ -199,6 +199,20 @@ class Overload(ContentionTest):
         self.check_turns([large], self.write(100, OTHER))
 
     @pytest.mark.core
+    def test_the_backlog_of_a_stalled_shard_delays_others_only_once(self):
+        client = self.coordinator_client()
+        self.freeze(self.home)
+        stalled = [send(self.coordinator_client(), self.write(3000, HOME)) for _ in range(12)]
+        wait_until(lambda: has_locks(self.home), what="the first locks")
+        began = time.monotonic()
+        for _ in range(10):
+            self.assertEqual(client.pipeline(self.write(100, OTHER))[-1], [0, 0])
+        elapsed = time.monotonic() - began
+        self.thaw(self.home)
+        self.assertEqual([reply() for reply in stalled], [[0, 0]] * len(stalled))
+        self.assertLess(elapsed, 7, "each transaction has waited for another stall")
+
+    @pytest.mark.core
     def test_a_queue_does_not_multiply_a_short_timeout(self):
         clients = [self.coordinator_client(**{"request-timeout": 500}) for _ in range(30)]
         held = self.hold_after_commit(self.transfers["MULTI"])
