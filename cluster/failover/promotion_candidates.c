@@ -107,6 +107,16 @@ const char *kw_candidate_check(const struct kw_failover_input *input, const stru
 }
 
 /*
+ * Its history was checked before the promotion, which has shifted its replication IDs. The primary may have served
+ * without a member that owes an offset.
+ */
+bool kw_candidate_may_resume(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+    if (!is_abandoned(node)) return false;
+    if (is_forced(input) && strcmp(input->op->to, node->id) == 0) return true;
+    return !node->owed_offset && (node->info->lease == KW_LEASE_EXPIRED || kw_failover_has_its_data(input, node->info));
+}
+
+/*
  * The other replicas can follow an older release, but may reject the writes of a newer one. That comes first in a
  * planned failover, which waits for its replica to catch up.
  */

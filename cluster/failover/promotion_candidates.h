@@ -17,6 +17,15 @@ static inline bool is_planned(const struct kw_failover_input *input) {
     return input->op && input->op->reason == KW_FAILOVER_PLANNED;
 }
 
+/* Returns true for a member that was promoted in a failover that the leader then gave up. It no longer serves. */
+static inline bool is_abandoned(const struct kw_failover_node *node) {
+    return node->sync == KW_SYNC_IN && node->replaced && node->info && !node->info->loading &&
+           !kw_node_info_is_replica(node->info) && kw_node_info_is_fenced(node->info);
+}
+
+/* Returns true if such a member may still replace its primary. */
+bool kw_candidate_may_resume(const struct kw_failover_input *input, const struct kw_failover_node *node);
+
 /* Returns why the replica must not be promoted, as a static string, or NULL if it is eligible. */
 const char *kw_candidate_check(const struct kw_failover_input *input, const struct kw_failover_node *node);
 

@@ -37,6 +37,9 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
         return needed || (in_doubt && !any_loss);
     }
     if (!info || info->loading || replica->info_ms < primary->health_ms) return needed || in_doubt;
+    /* Such a member becomes a replica again only after its primary serves, so waiting for it would never end. */
+    if (is_abandoned(replica) && !input->op && !kw_candidate_may_resume(input, replica))
+        return own->keys == 0 ? info->keys > 0 : !kw_failover_has_its_data(input, own);
     if (!kw_node_info_is_replica(info)) return member || (info->keys > 0 && lost_data);
     enum lead lead = kw_candidate_lead(input, replica);
     if (!needed) return lead == LEAD_CERTAIN || (lead == LEAD_POSSIBLE && !any_loss);

@@ -150,11 +150,8 @@ static bool is_target_up(const struct kw_failover_node *source) {
 static int find_promoted_member(const struct kw_failover_input *input, unsigned primary) {
     for (unsigned i = 0; i < input->count; i++) {
         const struct kw_failover_node *node = &input->nodes[i];
-        if (node->primary_index != (int)primary || node->sync != KW_SYNC_IN || node->health != KW_HEALTH_UP) continue;
-        if (node->owed_offset || !node->info) continue; /* the old primary has served without one that lags */
-        const struct kw_node_info *info = node->info;
-        if (info->lease == KW_LEASE_EXPIRED && node->history == kw_sync_history(info->replid2)) return (int)i;
-        if (info->lease == KW_LEASE_WAITING && kw_failover_has_its_data(input, info)) return (int)i; /* and restarted */
+        if (node->primary_index != (int)primary || node->health != KW_HEALTH_UP) continue;
+        if (kw_candidate_may_resume(input, node)) return (int)i;
     }
     return -1;
 }
@@ -252,7 +249,9 @@ static void start_requested(struct kw_failover_next *next, const struct kw_failo
     if (named) {
         bool up = input->nodes[to].health == KW_HEALTH_UP;
         const char *problem = up ? kw_candidate_check(input, &input->nodes[to]) : "the chosen replica is unreachable";
-        if (problem) raise_alarm(next, from, problem);
+        bool resumes =
+            up && input->nodes[from].health != KW_HEALTH_UP && kw_candidate_may_resume(input, &input->nodes[to]);
+        if (problem && !resumes) raise_alarm(next, from, problem);
     }
     if (next->action != KW_DO_ALARM) {
         if (to >= 0) record(next, op, input->nodes[to].id);

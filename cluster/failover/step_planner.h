@@ -30,6 +30,7 @@ struct kw_failover_node {
     uint64_t extended_ms;            /* with that: no leader has extended its primary's lease for it after this time */
     long long behind_ms;             /* it lacks the writes of about this long before its primary failed; -1: unknown */
     bool restarted;                  /* a primary whose new process has no lease yet; its health is GONE */
+    bool replaced;                   /* see kw_map_node */
     bool kept;                       /* the leader has already decided that this process stays the primary */
     bool volatile_only;              /* when it last reported, it saved nothing to disk */
     bool was_empty;                  /* when it last reported, it had no keys */

@@ -95,6 +95,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .extended_ms = node_state->watch.extended_ms ? node_state->watch.extended_ms : failover->leader_since_ms,
             .behind_ms = behind_ms(failover, i),
             .restarted = kw_failover_has_restarted(failover, i),
+            .replaced = map->nodes[i].replaced,
             .volatile_only = has_reported && !probe->info.aof_enabled && probe->save_points < 0,
             .was_empty = has_reported && probe->info.keys == 0,
         };

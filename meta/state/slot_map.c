@@ -261,6 +261,8 @@ static void replace_primary(struct kw_map *map, int from, unsigned to, uint64_t 
         if (map->nodes[i].primary_index != from) continue;
         map->nodes[i].primary_index = (int)to;
         map->nodes[i].config_epoch = epoch; /* as in CLUSTER NODES; supersedes older views */
+        /* An abandoned candidate may be a primary, and must not resume its promotion after that of another node. */
+        if (map->nodes[i].replaced) kw_map_node_forget_sync(&map->nodes[i]);
     }
     if (from < 0 || from == (int)to) return;
     map->nodes[from].primary = false;

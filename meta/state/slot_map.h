@@ -78,8 +78,8 @@ size_t kw_map_ranges(const struct kw_map *map, struct kw_map_range *out);
 /*
  * Returns a new map after a failover. Replica `to` gets its primary's slots, the next term and a new epoch, and the
  * rest of the shard replicates from it. `from` is the replaced primary, or -1 if it is unknown. If `dead`, it is marked
- * as failed until it is seen again. The other members of the in-sync set stay members. The result is the same if `map`
- * already shows a part of the promotion.
+ * as failed until it is seen again. The other members of the in-sync set stay members, except for abandoned
+ * candidates. The result is the same if `map` already shows a part of the promotion.
  */
 struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead);
 

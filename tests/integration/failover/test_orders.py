@@ -285,6 +285,35 @@ class Claims(Base):
         self.service.start()
         self.wait_settled(self.wait_replaced(successor))
 
+    def test_an_abandoned_candidate_returns_after_a_takeover_that_the_leader_has_missed(self):
+        """The candidate is promoted by hand, so that the leader is certain not to see it."""
+        primary = self.kill_primary()
+        (candidate,) = set(self.shard) - {self.old, primary}
+        candidate("CLIENT", "PAUSE", 60000, "WRITE")
+        with self.service.client() as request:
+            request.send(harness.encode("KEYWAY", "FAILOVER", primary.id, "TO", candidate.id))
+            wait_until(lambda: "Promoting " + candidate.addr in self.service.log_tail(), 30, "the choice of the candidate")
+            self.service.kill()
+        wait_until(lambda: candidate.info("clients")["blocked_clients"] == "0", 30, "the leader's commands to be dropped")
+        for node in (primary, candidate):
+            node("CLIENT", "UNPAUSE")
+        recorded = candidate.info("replication")["master_replid"]
+        self.claim([primary])
+        wait_until(lambda: candidate.info("replication")["master_replid"] != recorded, 30, "the next takeover")
+        primary.kill()
+        candidate("KW.LEASE", "PREPARE", int(self.state(candidate, "order_term")) + 1, 1, primary.id)
+        candidate("CLUSTER", "FAILOVER", "TAKEOVER")
+        candidate.freeze()
+        self.service.start()
+        wait_until(lambda: "Aborted" in self.service.log_tail(), 30, "the leader to give up")
+        self.service.kill()
+        candidate.thaw()
+        wait_until(lambda: not self.owns_slots(candidate), 30, "the candidate to drop its slots")
+        primary.start()
+        self.service.start()
+        self.assertIs(self.wait_replaced(primary), candidate)
+        self.wait_settled(candidate)
+
     def test_a_claim_reaches_only_a_replica(self):
         successor, syncs = self.kill_primary(), self.full_syncs()
         self.claim(set(self.shard) - {self.old, successor})

@@ -870,14 +870,16 @@ static void test_durable_writes_need_quorum(void **state) {
     assert_true(needed);
 }
 
-static void test_invariants_hold_under_random_faults(void **state) {
-    (void)state;
-    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
-        const char *violation = run_random_faults(seed, NULL, false);
-        if (!violation) continue;
-        run_random_faults(seed, NULL, true);
-        fail_msg("seed %llu: %s", (unsigned long long)seed, violation);
-    }
+static void assert_seed_passes(uint64_t seed) {
+    const char *violation = run_random_faults(seed, NULL, false);
+    if (!violation) return;
+    run_random_faults(seed, NULL, true);
+    fail_msg("seed %llu: %s", (unsigned long long)seed, violation);
+}
+
+static void test_invariants_hold_under_random_faults(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SEEDS; seed++) assert_seed_passes(seed);
+    assert_seed_passes(4485); /* an abandoned candidate returns as a primary, and its recorded history is out of date */
 }
 
 static void test_frozen_candidate_does_not_block_failover(void **state) {

@@ -154,6 +154,29 @@ static void test_a_kept_primary_may_lose_its_last_keys(void **state KW_UNUSED) {
     assert_true(kw_failover_may_keep(&input, 0));
 }
 
+static void test_abandoned_candidate_returns_as_a_primary(void **state KW_UNUSED) {
+    const struct kw_node_info aof = {.keys = 5, .aof_enabled = 1}, empty = {.aof_enabled = 1};
+    const struct kw_failover_op op = {
+        .reason = KW_FAILOVER_FORCED, .step = KW_FAILOVER_FENCE, .from = "primary", .to = "replica"};
+    const struct kw_failover_input plain = {0}, durable = {.durable = 1}, forced = {.op = &op};
+    struct kw_node_info info = {.role = "master", .replid2 = "unrecorded", .keys = 5, .lease = KW_LEASE_EXPIRED};
+    struct kw_failover_node member = RUNNING(KW_SYNC_IN, &info);
+    assert_int_equal(plan_restart(plain, &aof, member), WAITS); /* no failover has chosen it */
+    member.replaced = true;
+    assert_int_equal(plan_restart(durable, &aof, member), REPLACED);
+    member.owed_offset = 100;
+    assert_int_equal(plan_restart(plain, &aof, member), KEPT);
+    assert_int_equal(plan_restart(durable, &aof, member), WAITS);
+    assert_int_equal(plan_restart(plain, &empty, member), WAITS);
+    assert_int_equal(plan_restart(forced, &empty, member), REPLACED);
+    info.lease = KW_LEASE_HELD;
+    assert_int_equal(plan_restart(plain, &aof, member), WAITS);
+    member.owed_offset = 0;
+    info = (struct kw_node_info){.role = "master", .lease = KW_LEASE_WAITING}; /* restarted without its data */
+    assert_int_equal(plan_restart(plain, &aof, member), KEPT);
+    assert_int_equal(plan_restart(plain, &empty, member), KEPT);
+}
+
 /* Offsets cannot show whether such a replica is ahead of an append-only file, or hours behind it. */
 static void test_non_member_may_have_durable_writes(void **state KW_UNUSED) {
     const struct kw_node_info aof = {.keys = 5, .aof_enabled = 1}, empty = {.aof_enabled = 1};
@@ -292,6 +315,7 @@ int main(void) {
         cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
         cmocka_unit_test(test_a_kept_primary_may_lose_its_last_keys),
         cmocka_unit_test(test_non_member_may_have_durable_writes),
+        cmocka_unit_test(test_abandoned_candidate_returns_as_a_primary),
         cmocka_unit_test(test_snapshot_of_another_history),
         cmocka_unit_test(test_non_member_outranks_a_primary_that_lost_data),
         cmocka_unit_test(test_short_append_only_file),

@@ -641,6 +641,17 @@ static void test_abandon_voids_the_offered_term(void **state KW_UNUSED) {
     kw_map_unref(abandoned);
 }
 
+static void test_a_promotion_removes_an_abandoned_member(void **state KW_UNUSED) {
+    struct kw_map *map = ordered_map();
+    map->nodes[3].primary_index = 0;
+    struct kw_map *abandoned = kw_map_abandon(map, 2), *promoted = kw_map_promote(abandoned, 0, 3, 3, true);
+    assert_int_equal(abandoned->nodes[2].sync, KW_SYNC_IN);
+    assert_int_equal(promoted->nodes[2].sync, KW_SYNC_OUT);
+    kw_map_unref(map);
+    kw_map_unref(abandoned);
+    kw_map_unref(promoted);
+}
+
 static void test_codec_checks_terms_and_replaced_nodes(void **state KW_UNUSED) {
     for (int flaw = 0; flaw < 4; flaw++) {
         struct kw_map *map = ordered_map(), *read = NULL;
@@ -695,6 +706,7 @@ int main(void) {
         cmocka_unit_test(test_promotion_keeps_the_other_members),
         cmocka_unit_test(test_equality_covers_the_in_sync_set),
         cmocka_unit_test(test_abandon_voids_the_offered_term),
+        cmocka_unit_test(test_a_promotion_removes_an_abandoned_member),
         cmocka_unit_test(test_codec_checks_terms_and_replaced_nodes),
         cmocka_unit_test(test_only_a_shard_without_a_term_adopts_roles),
     };
