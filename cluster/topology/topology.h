@@ -55,6 +55,7 @@ struct kw_topo_node {
     unsigned replica_first; /* index of its first replica in kw_topology.replicas */
     unsigned replica_count;
     uint64_t config_epoch;
+    uint64_t void_epoch; /* if it owns no slots: the highest epoch at which a view still lists some; or 0 */
 };
 
 struct kw_topology {

@@ -54,6 +54,7 @@ struct merge_node {
     int out;            /* index in the topology, or -1 */
     bool owns, replaced;
     uint64_t claim_epoch; /* the highest epoch at which it owns a slot */
+    uint64_t void_epoch;  /* see kw_topo_node */
 };
 
 struct merge {
@@ -349,6 +350,7 @@ static void describe_nodes(struct merge *m) {
                 (own && line->epoch == node->role_from->epoch)) {
                 node->role_from = line;
             }
+            if (!node->owns && line->slot_count && line->epoch > node->void_epoch) node->void_epoch = line->epoch;
             if (corrects_own_address(node, e, line)) node->moved_to = line;
             vote_address(node, line, own);
         }
@@ -415,6 +417,7 @@ static struct kw_topology *build_nodes(struct merge *m) {
         node->config_epoch = listed_epoch > from->claim_epoch ? listed_epoch : from->claim_epoch;
         node->reachable = from->self_view && from->self_view->used;
         node->replaced = from->replaced;
+        node->void_epoch = from->void_epoch;
         from->out = (int)i;
         if (node->config_epoch > topo->cluster_epoch) topo->cluster_epoch = node->config_epoch;
     }

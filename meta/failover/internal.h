@@ -86,6 +86,7 @@ struct kw_failover {
     uint64_t step_op_version;     /* the operation that it belongs to */
     bool busy;
     uint64_t ended_ms;
+    unsigned bump_turn; /* selects the next node that helps to break a tie of epochs */
     LIST_HEAD(, kw_failover_waiter) waiters;
     const char *cancel_reason; /* static; why the last operation was canceled */
     struct kw_str alarm;       /* owned; empty if there is none */
@@ -221,6 +222,8 @@ int kw_failover_send_takeover(const struct kw_failover *failover, const char *id
                               void *ctx);
 /* Appends the IDs, each after a comma, of the nodes whose claims take no slot from that primary's shard. */
 void kw_failover_print_outranked(struct kw_str *out, const struct kw_map *map, int shard);
+/* Gives the node the highest epoch. `fn` may be NULL, and gets `failover` as its context. */
+bool kw_failover_send_bump(struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn);
 /* Sends the command of that action to node `id`. */
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
 /* Sends the current step, TAKEOVER or RESUME, after a quorum has confirmed that this node is the leader. */

@@ -196,12 +196,12 @@ int kw_failover_send_takeover(const struct kw_failover *failover, const char *id
 
 /* ---- sending a step */
 
-static bool send_bump(struct kw_failover *failover, const char *id) {
+bool kw_failover_send_bump(struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn) {
     const struct kw_probe *probe = kw_prober_find(failover->prober, id);
     if (!probe) return false;
     const char *expiry = KW_DECIMAL(kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
     const char *argv[] = {"EVAL_RO", kw_lua_failover_bump_epoch, "0", expiry}; /* also while writes are paused */
-    return kw_prober_command(failover->prober, id, on_reply, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;
+    return kw_prober_command(failover->prober, id, fn, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;
 }
 
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
@@ -214,7 +214,7 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     if (action == KW_DO_BUMP) progress->bumped_ms = failover->step_started_ms;
     if (action == KW_DO_TAKEOVER) progress->takeover_ms = failover->step_started_ms;
     if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
-    if (action == KW_DO_BUMP) return send_bump(failover, id);
+    if (action == KW_DO_BUMP) return kw_failover_send_bump(failover, id, on_reply);
     if (action == KW_DO_REVOKE) {
         long long serial = kw_failover_probe(failover, id)->info.lease_serial;
         if (serial != progress->revoke_serial) progress->revoke_ms = 0;

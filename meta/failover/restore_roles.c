@@ -117,6 +117,40 @@ static bool may_have_copy(const struct kw_failover *failover, unsigned primary) 
     return false;
 }
 
+/*
+ * Returns true if a former primary has claimed slots with this one's epoch. The servers resolve such a tie only between
+ * running primaries. Until then, a node that heard the former primary first keeps listing it as the owner.
+ */
+static bool is_tied(const struct kw_failover *failover, int primary) {
+    const struct kw_map *map = failover->map;
+    const struct kw_topology *seen = failover->options.observe(failover->options.ctx, false);
+    for (unsigned i = 0; seen && i < seen->node_count; i++) {
+        if (!seen->nodes[i].void_epoch || seen->nodes[i].void_epoch != map->nodes[primary].config_epoch) continue;
+        int claimant = kw_map_find(map, seen->nodes[i].id);
+        if (claimant >= 0 && map->nodes[claimant].replaced && map->nodes[claimant].primary_index == primary)
+            return true;
+    }
+    return false;
+}
+
+/* A new epoch would also win the slots that the primary is handing over, so a handover must finish first. */
+static bool may_outbid(const struct kw_failover *failover, unsigned primary) {
+    const struct kw_probe *probe = kw_failover_probe_at(failover, primary);
+    return failover->node_states[primary].slots && is_primary(probe) && !kw_node_info_is_fenced(&probe->info) &&
+           !kw_handover_is_open(kw_failover_state(failover), (int)primary);
+}
+
+/* BUMPEPOCH does not raise the highest epoch, so another node must go first. They take turns, as one may be cut off. */
+static void bump_next_node(struct kw_failover *failover) {
+    unsigned index = failover->bump_turn++ % failover->map->node_count;
+    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    if (!failover->is_leader || failover->op_version || !probe || probe->health != KW_HEALTH_UP || !probe->info_ms)
+        return;
+    bool is_replica = kw_node_info_is_replica(&probe->info) && !failover->map->nodes[index].replaced;
+    if (failover->map->nodes[index].primary ? may_outbid(failover, index) : is_replica)
+        (void)kw_failover_send_bump(failover, probe->id, NULL);
+}
+
 static void on_reclaimed(struct kw_failover *failover, int index, const redisReply *reply, uint64_t sent_ms KW_UNUSED) {
     const char *id = failover->map->nodes[index].id;
     if (is_lasting_error(reply)) kw_maintenance_report(failover->maintenance, id, KW_PROBLEM_SLOTS, reply->str);
@@ -124,19 +158,18 @@ static void on_reclaimed(struct kw_failover *failover, int index, const redisRep
     kw_maintenance_report(failover->maintenance, id, KW_PROBLEM_SLOTS, NULL);
     failover->node_states[index].has_its_slots = true;
     failover->node_states[index].accepts_empty_slots = false;
+    if (reply->type != REDIS_REPLY_STATUS || !is_tied(failover, index)) return;
+    if (kw_starts_with(reply->str, reply->len, "STILL")) bump_next_node(failover);
+    (void)failover->options.observe(failover->options.ctx, true);
 }
 
-/*
- * Has a primary take back any recorded slots that it lacks. With `outbids`, it raises its epoch even if it lacks none.
- * That would also win the slots that it is handing over, so a handover must finish first.
- */
+/* Has a primary take back any recorded slots that it lacks. With `outbids`, or in a tie, it always raises its epoch. */
 static void reclaim(struct kw_failover *failover, unsigned primary, bool outbids, uint64_t now) {
     const struct kw_probe *probe = kw_failover_probe_at(failover, primary);
     struct kw_failover_node_state *node_state = &failover->node_states[primary];
     node_state->has_its_slots = false;
-    if ((!outbids && now - node_state->reclaim_ms < RECLAIM_DELAY_MS) || !node_state->slots || !is_primary(probe) ||
-        kw_node_info_is_fenced(&probe->info) || kw_handover_is_open(kw_failover_state(failover), (int)primary))
-        return;
+    if ((!outbids && now - node_state->reclaim_ms < RECLAIM_DELAY_MS) || !may_outbid(failover, primary)) return;
+    outbids |= is_tied(failover, (int)primary);
     node_state->reclaim_ms = now;
     struct kw_slot_set slots = {0};
     struct kw_str ranges = {0}, outranked = {0};

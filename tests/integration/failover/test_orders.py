@@ -290,9 +290,9 @@ class Claims(Base):
         primary = self.kill_primary()
         (candidate,) = set(self.shard) - {self.old, primary}
         candidate("CLIENT", "PAUSE", 60000, "WRITE")
-        with self.service.client() as request:
+        with self.service.raw() as request:
             request.send(harness.encode("KEYWAY", "FAILOVER", primary.id, "TO", candidate.id))
-            wait_until(lambda: "Promoting " + candidate.addr in self.service.log_tail(), 30, "the choice of the candidate")
+            wait_until(lambda: "Promoting " + candidate.addr in self.service.log(), 30, "the choice of the candidate")
             self.service.kill()
         wait_until(lambda: candidate.info("clients")["blocked_clients"] == "0", 30, "the leader's commands to be dropped")
         for node in (primary, candidate):
@@ -305,7 +305,7 @@ class Claims(Base):
         candidate("CLUSTER", "FAILOVER", "TAKEOVER")
         candidate.freeze()
         self.service.start()
-        wait_until(lambda: "Aborted" in self.service.log_tail(), 30, "the leader to give up")
+        wait_until(lambda: "Aborted" in self.service.log(), 30, "the leader to give up")
         self.service.kill()
         candidate.thaw()
         wait_until(lambda: not self.owns_slots(candidate), 30, "the candidate to drop its slots")
@@ -319,6 +319,25 @@ class Claims(Base):
         self.claim(set(self.shard) - {self.old, successor})
         self.wait_settled(successor)
         self.assertEqual(self.full_syncs(), syncs)
+
+    def test_a_node_has_heard_a_dead_primary_claim_the_epoch_of_its_successor(self):
+        """Two quick promotions can take the same epoch. Each node then keeps the claim that it heard first."""
+        successor = self.kill_primary()
+        wait_until(lambda: successor("CLUSTER", "BUMPEPOCH").startswith(b"STILL") and self.cluster.epochs_settled(), 30, "the epochs")
+        self.service.kill()
+
+        def is_owner(node):
+            return any(node_id == node.id and slots for node_id, _, _, slots in self.cluster.node_table(self.other))
+
+        def wins_race():
+            self.other("CLUSTER", "DELSLOTSRANGE", 0, 8191)
+            stale_claims.deliver(self.heartbeat, [self.other], stale_claims.current_epoch(successor))
+            return is_owner(self.old)
+
+        wait_until(wins_race, 30, "the stale claim to arrive first")
+        self.service.start()
+        wait_until(lambda: is_owner(successor), 30, "the successor to outbid the claim")
+        self.wait_settled(successor)
 
     def test_a_claim_does_not_tear_a_script_of_the_successor(self):
         successor, epoch = self.kill_primary(), self.next_epoch()

@@ -165,7 +165,7 @@ static void no_bump(struct plan_input *plan_input) {
     plan_input->world.highest_epoch = 0;
 }
 
-static void kill_primary(void), kill_primaries_quickly(void), lose_successor(void), restart_unobserved(void);
+static void kill_primary(void), kill_two_in_a_row(void), lose_successor(void), restart_unobserved(void);
 static void kill_behind_stalled_replica(void), delay_grants(void), freeze_primary(void), request_planned(void);
 static void hide_behind_only_replica(void), resume_with_claim(void), abandon_successor(void);
 
@@ -183,7 +183,7 @@ static const struct rule {
     {"one-replica", abandon_successor, unresponsive_is_dead, NO_DEFECT},
     {"offsets", kill_primary, no_offsets, NO_DEFECT},
     {"resume-late", request_planned, early_resume, NO_DEFECT},
-    {"bump", kill_primaries_quickly, no_bump, NO_DEFECT},
+    {"bump", kill_two_in_a_row, no_bump, NO_DEFECT},
     {"restart", restart_unobserved, NULL, KEEPS_ANY_PRIMARY},
     {"no-copy", restart_unobserved, NULL, COPIES_FENCED},
     {"serial", delay_grants, NULL, IGNORES_SERIAL},
@@ -505,6 +505,19 @@ static void kill_primaries_quickly(void) {
     sim.slow_gossip = true;
     for (unsigned shard = 0; shard < sim.shards; shard++)
         sim_post(NONE, sim_pick(200), on_kill, sim.primary[shard], 0, 0);
+}
+
+static void kill_once_recorded(int nth) {
+    sim_post(NONE, 30, on_kill_successor, nth, 0, 0);
+}
+
+/* The second successor may not have heard the epoch of the first. No other fault excuses an epoch that is too low. */
+static void kill_two_in_a_row(void) {
+    sim.slow_gossip = sim.reliable = true;
+    sim.freeze_promoted = false;
+    sim.faults_left = sim.loss = sim.late = 0;
+    sim.at_takeover = kill_once_recorded;
+    node_kill(pick_primary());
 }
 
 static void kill_behind_stalled_replica(void) {
@@ -879,6 +892,7 @@ static void assert_seed_passes(uint64_t seed) {
 
 static void test_invariants_hold_under_random_faults(void **state KW_UNUSED) {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) assert_seed_passes(seed);
+    assert_seed_passes(3729); /* a primary has the epoch of its dead predecessor */
     assert_seed_passes(4485); /* an abandoned candidate returns as a primary, and its recorded history is out of date */
 }
 
@@ -1018,6 +1032,24 @@ static void test_stale_claim_is_harmless(void **state KW_UNUSED) {
     }
 }
 
+/* The former primary stays dead. With one shard, only a replica can help its successor to a higher epoch. */
+static void test_tie_with_a_dead_primary_is_broken(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 4; seed++) {
+        scenario_init(seed, NULL, false);
+        sim.shards = 1 + seed % 2;
+        scenario_start();
+        int old = sim.primary[0];
+        node_kill(old);
+        sim_run(JOIN_MS);
+        for (int i = 0; i < (int)sim.nodes_count; i++) {
+            if (i != sim.primary[0]) sim.nodes[i].owner[0] = old;
+        }
+        sim_run(SCENARIO_MS);
+        if (cluster_problem()) sim_fail(cluster_problem());
+        if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
+    }
+}
+
 static void request_other_shard(int self KW_UNUSED, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     leader_request_failover(sim.primary[1], NONE, false);
 }
@@ -1071,6 +1103,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_frozen_candidate_does_not_block_failover),
         cmocka_unit_test(test_busy_nodes_keep_their_roles),
         cmocka_unit_test(test_stale_claim_is_harmless),
+        cmocka_unit_test(test_tie_with_a_dead_primary_is_broken),
         cmocka_unit_test(test_partitioned_leader_steps_down),
         cmocka_unit_test(test_replica_of_other_shard_is_not_promoted),
         cmocka_unit_test(test_one_entry_ends_a_failover_and_begins_the_next),

@@ -253,6 +253,8 @@ static void gossip(int a KW_UNUSED, int b KW_UNUSED, uint64_t c KW_UNUSED) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         int peer = (int)sim_pick(sim.nodes_count);
         if (peer == i || state_of(i) != RUNNING || state_of(peer) != RUNNING) continue;
+        if (nodes_are_connected(i, peer) && node_at(peer)->bumped_epoch > node_at(i)->current_epoch)
+            node_at(i)->current_epoch = node_at(peer)->bumped_epoch;
         for (int shard = 0; shard < (int)sim.shards; shard++) {
             bool same = node_at(peer)->owner[shard] == node_at(i)->owner[shard];
             uint64_t peer_epoch = node_at(peer)->owner_epoch[shard], known = node_at(i)->owner_epoch[shard];
@@ -314,7 +316,8 @@ const char *node_take_over(int nth) {
     node->second_offset = sim.items[node->head].offset + 1;
     sim.guarantees[node->shard].disturbed = true;
     lease_change_role(nth);
-    claim(nth, node->current_epoch + 1);
+    claim(nth, node->current_epoch + (node->bumped_epoch != node->current_epoch));
+    node->bumped_epoch = 0;
     if (!repeats) sim.promotions[node->shard] = (struct promotion){nth, node->head, ++sim.count, sim.op.reason};
     sim_trace("  node %d %s, epoch %llu, offset %u", nth, repeats ? "takes over again" : "is promoted",
               (unsigned long long)node->epoch, sim.items[node->head].offset);
@@ -345,6 +348,7 @@ static const char *leave_history(int nth, uint64_t replid) {
 /* BUMPEPOCH has no effect on a node that knows of no higher epoch, and is not broadcast immediately. */
 static void bump(int nth) {
     struct node *node = node_at(nth);
+    if (!node->primary && node->bumped_epoch != node->current_epoch) node->bumped_epoch = ++node->current_epoch;
     bool highest = true;
     for (int shard = 0; shard < (int)sim.shards; shard++) highest = highest && node->owner_epoch[shard] <= node->epoch;
     if (highest || !node->primary) return;
@@ -353,10 +357,13 @@ static void bump(int nth) {
     if (node_has_slots(nth)) node->owner_epoch[node->shard] = node->epoch;
 }
 
-static void reclaim(int nth) {
+/* Returns true if BUMPEPOCH had no effect. */
+static bool reclaim(int nth) {
     struct node *node = node_at(nth);
-    if (!node->primary || node->dropped) return;
-    claim(nth, node->current_epoch + (node->epoch < node->current_epoch));
+    if (!node->primary || node->dropped) return false;
+    bool highest = node->epoch >= node->current_epoch;
+    claim(nth, node->current_epoch + !highest);
+    return highest;
 }
 
 const char *node_run(int nth, const struct request *request, long long *result) {
@@ -376,7 +383,7 @@ const char *node_run(int nth, const struct request *request, long long *result) 
     case CMD_TAKEOVER: return request->run == sim.processes[NODE(nth)].run ? node_take_over(nth) : "ERR restarted";
     case CMD_REBUILD: return leave_history(nth, request->serial);
     case CMD_BUMP: bump(nth); break;
-    case CMD_RECLAIM: reclaim(nth); break;
+    case CMD_RECLAIM: *result = reclaim(nth); break;
     case CMD_REJOIN: return request->keeps_keys ? NULL : rejoin(nth, node_index(request->ids[0].bytes));
     default: break;
     }

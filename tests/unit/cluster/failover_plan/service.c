@@ -471,6 +471,7 @@ static void complete_call(struct call *call, bool lost) {
         reply.len = call->error ? strlen(call->error) : call->text.len;
         reply.integer = call->result;
         if (call->command == CMD_REVOKE && !call->error) reply.type = REDIS_REPLY_INTEGER;
+        if (call->command == CMD_RECLAIM && !call->error) reply.type = REDIS_REPLY_STATUS;
         if (call->fn) call->fn(call->ctx, lost ? NULL : &reply);
         return;
     }
@@ -554,6 +555,7 @@ static void on_command(int nth, int expected, uint64_t message) {
     kw_str_clear(&call->text);
     if (call->command == CMD_INFO) node_info(node, &call->info);
     if (call->command == CMD_VIEW) print_view(call);
+    if (call->command == CMD_RECLAIM) kw_str_append_text(&call->text, result ? "STILL" : "BUMPED");
     if (call->command != CMD_INFO && sim_chance(sim.loss)) {
         sim_post(META(call->meta), sim_delay_ms(), lose_link, call->meta, node, 0);
     } else {
@@ -826,6 +828,18 @@ void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed) {
 static struct kw_topo_node seen_nodes[NODES_MAX];
 static struct kw_topology seen = {.nodes = seen_nodes};
 
+/* Returns the highest epoch at which a reachable node lists the slots under `claimant`, or 0. */
+static uint64_t highest_claim(int claimant) {
+    int shard = sim.nodes[claimant].shard;
+    uint64_t epoch = 0;
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        const struct node *node = &sim.nodes[i];
+        if (sim.processes[NODE(i)].state != RUNNING || node->hidden || node->owner[shard] != claimant) continue;
+        if (node->owner_epoch[shard] > epoch) epoch = node->owner_epoch[shard];
+    }
+    return epoch;
+}
+
 /* Returns what the nodes report, and stores it in `seen`. */
 static struct kw_map *observed(const struct kw_map *map) {
     struct kw_map *fresh = kw_map_clone(map);
@@ -854,6 +868,7 @@ static struct kw_map *observed(const struct kw_map *map) {
             kw_map_node_forget_sync(&fresh->nodes[i]);
             memcpy(seen_nodes[i].id, map->nodes[i].id, sizeof(seen_nodes[i].id));
             seen_nodes[i].slot_count = (int)i == owner ? width : 0;
+            seen_nodes[i].void_epoch = (int)i == owner ? 0 : highest_claim(node);
         }
         for (unsigned slot = shard * width; slot < (shard + 1) * width; slot++) fresh->owner[slot] = (int16_t)owner;
     }

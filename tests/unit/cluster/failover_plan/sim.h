@@ -84,7 +84,8 @@ struct node {
     uint64_t synced_term;
     bool evades_fence; /* a replaced primary that keeps its claim, but runs no writes */
     unsigned full_syncs;
-    uint64_t stale_epoch; /* of its last stale claim */
+    uint64_t stale_epoch;  /* of its last stale claim */
+    uint64_t bumped_epoch; /* its own epoch after a BUMPEPOCH as a replica; or 0 */
     uint64_t granted_tag, granted_epoch;
     uint64_t fenced_ms; /* by its own clock; 0 if it is not fenced */
     uint64_t frozen_ms; /* total */
