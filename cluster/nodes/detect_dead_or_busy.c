@@ -30,6 +30,7 @@ enum {
     DIAL_MS = 250,        /* timeout of a connect probe */
     KEEPALIVE_S = 1,      /* the shortest interval that the kernel supports */
     DIAL_PAUSE_MS = 1000, /* between probes of a failed node; a frozen one queues each in its backlog */
+    SPARE_TIMEOUT_MS = 3600 * 1000, /* the highest 'busy-timeout' */
     STALL_MS = 3 * TICK_MS,
     /* How long a restarted primary is still reported as GONE. Redis starts serving after two seconds. */
     RESTARTED_MS = 1500,
@@ -47,14 +48,15 @@ struct monitor {
     struct kw_table_node node; /* keyed by node ID */
     struct kw_probe probe;
     struct kw_prober *owner;
-    struct kw_control_link *link; /* owned; NULL until it starts connecting */
-    struct kw_dial *dial;         /* connect probe in progress, or NULL */
-    int host_fd;                  /* owned; shows whether the host of a silent node responds; or -1 */
+    struct kw_control_link *link;  /* owned; NULL until it starts connecting */
+    struct kw_control_link *spare; /* owned; see ping_spare(); NULL until the node has been a primary */
+    struct kw_dial *dial;          /* connect probe in progress, or NULL */
+    int host_fd;                   /* owned; shows whether the host of a silent node responds; or -1 */
     struct kw_dial_history memory;
     uint64_t started_ms, last_reply_ms; /* last_reply_ms is 0 before the first reply */
     uint64_t pending_ms;                /* send time of the pending PING or INFO; 0 if none */
     uint64_t pinged_ms, info_sent_ms, saves_queried_ms;
-    uint64_t dialed_ms;
+    uint64_t dialed_ms, spare_reply_ms;
     uint64_t restarted_ms;
     uint64_t access_checked_ms;
     struct aof_mark marks[AOF_MARKS]; /* newest first; cleared when a restarted primary has been compared with them */
@@ -137,8 +139,10 @@ static void keep_link_socket(struct monitor *monitor) {
 static void update_health(struct monitor *monitor) {
     uint64_t now = kw_clock_ms();
     enum kw_health health = health_of(monitor, now);
-    bool busy = health == KW_HEALTH_UNRESPONSIVE &&
-                silent_ms(monitor, now) < (uint64_t)*monitor->owner->options.busy_timeout_ms && host_responds(monitor);
+    uint64_t blocked_ms = silent_ms(monitor, now);
+    if (monitor->spare_reply_ms) blocked_ms = MIN(blocked_ms, now - monitor->spare_reply_ms);
+    bool busy = health == KW_HEALTH_UNRESPONSIVE && blocked_ms < (uint64_t)*monitor->owner->options.busy_timeout_ms &&
+                host_responds(monitor);
     if (health == monitor->probe.health && busy == monitor->probe.busy) return;
     monitor->probe.health = health;
     monitor->probe.busy = busy;
@@ -151,6 +155,30 @@ static void record_reply(struct monitor *monitor) {
     monitor->refused = false;
     monitor->probe.never_replied = false;
     close_host_connection(monitor);
+}
+
+/* ---- the spare link */
+
+static void open_spare(struct monitor *monitor) {
+    struct kw_control_link_options options = {.host = monitor->probe.host,
+                                              .port = monitor->probe.port,
+                                              .auth = monitor->owner->options.auth,
+                                              .command_timeout_ms = SPARE_TIMEOUT_MS};
+    monitor->spare = kw_control_link_new(monitor->owner->loop, &options);
+}
+
+static void on_spare_pong(void *ctx, const redisReply *reply) {
+    struct monitor *monitor = ctx;
+    if (reply) monitor->spare_reply_ms = kw_clock_ms();
+}
+
+/*
+ * Between slow commands, a node replies only on connections that it has already accepted. The main link has timed out
+ * by then, because a failover cannot wait for it. Without these replies, the commands would add up to 'busy-timeout'.
+ */
+static void ping_spare(struct monitor *monitor) {
+    const char *argv[] = {"PING"};
+    if (monitor->spare) (void)kw_control_link_command(monitor->spare, on_spare_pong, monitor, 1, argv, NULL);
 }
 
 /* ---- connect probes */
@@ -177,6 +205,7 @@ static void dial_node(struct monitor *monitor) {
                                       .address_timeout_ms = DIAL_MS,
                                       .history = &monitor->memory};
     monitor->dialed_ms = kw_clock_ms();
+    ping_spare(monitor);
     monitor->dial = kw_dial_start(monitor->owner->loop, &options, on_dialed, monitor);
 }
 
@@ -223,6 +252,7 @@ static void store_info(struct monitor *monitor, const struct kw_node_info *info,
     bool unlinked = kw_node_info_is_replica(info) && strcmp(info->link, "up") != 0;
     detect_restart(monitor, info);
     track_aof(monitor, info, sent_ms);
+    if (!monitor->spare && !kw_node_info_is_replica(info)) open_spare(monitor);
     if (!unlinked) {
         probe->unlinked_ms = 0;
     } else if (!probe->unlinked_ms) {
@@ -413,6 +443,7 @@ static void on_timer(uv_timer_t *timer) {
         if (elapsed_ms >= STALL_MS) {
             if (monitor->last_reply_ms) monitor->last_reply_ms = MIN(monitor->last_reply_ms + elapsed_ms, now);
             if (monitor->pending_ms) monitor->pending_ms = MIN(monitor->pending_ms + elapsed_ms, now);
+            if (monitor->spare_reply_ms) monitor->spare_reply_ms = MIN(monitor->spare_reply_ms + elapsed_ms, now);
             monitor->started_ms = MIN(monitor->started_ms + elapsed_ms, now);
         }
         if (monitor->link) tick_monitor(monitor, now);
@@ -440,6 +471,7 @@ static void remove_monitor(struct monitor *monitor) {
     kw_table_remove(&monitor->owner->monitors, &monitor->node);
     if (monitor->dial) kw_dial_cancel(monitor->dial);
     close_host_connection(monitor);
+    if (monitor->spare) kw_control_link_close(monitor->spare, NULL, NULL);
     if (monitor->link) {
         kw_control_link_close(monitor->link, kw_free, monitor);
     } else {

@@ -131,6 +131,16 @@ class BusyNodes(harness.ProxyTest):
         self.assertGreater(time.monotonic() - began, 3.8)
         self.assertEqual(self.replica("ROLE")[0], b"master")
 
+    def test_consecutive_slow_commands_do_not_add_up(self):
+        """Each command outlasts the handshake of a new connection, and the next one arrives while it runs."""
+        with self.primary.client(timeout=60) as direct:
+            for delay_s in (0, 2, 4.5, 4.5, 4.5):
+                time.sleep(delay_s)  # a blocked server cannot report that it has started a command
+                direct.send(harness.encode("DEBUG", "SLEEP", 4.5))
+            self.assertEqual([direct.read() for _ in range(5)], [b"OK"] * 5)
+        self.assertEqual(self.c("INCR", "counter"), 1)
+        self.assertNotIn("is unresponsive", self.meta.leader().log())
+
     def test_crash_of_a_busy_primary_is_noticed(self):
         self.configure("busy-timeout", 600000)
         self.primary.freeze()
