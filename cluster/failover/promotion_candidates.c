@@ -108,12 +108,12 @@ const char *kw_candidate_check(const struct kw_failover_input *input, const stru
 
 /*
  * Its history was checked before the promotion, which has shifted its replication IDs. The primary may have served
- * without a member that owes an offset.
+ * without a member that owes an offset. A process that has never copied a primary has only what it loaded.
  */
 bool kw_candidate_may_resume(const struct kw_failover_input *input, const struct kw_failover_node *node) {
     if (!is_abandoned(node)) return false;
     if (is_forced(input) && strcmp(input->op->to, node->id) == 0) return true;
-    return !node->owed_offset && (node->info->lease == KW_LEASE_EXPIRED || kw_failover_has_its_data(input, node->info));
+    return !node->owed_offset && (node->info->order.synced_term || kw_failover_has_its_data(input, node->info));
 }
 
 /*

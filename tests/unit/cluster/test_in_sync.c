@@ -161,6 +161,7 @@ static void test_abandoned_candidate_returns_as_a_primary(void **state KW_UNUSED
     const struct kw_failover_input plain = {0}, durable = {.durable = 1}, forced = {.op = &op};
     struct kw_node_info info = {.role = "master", .replid2 = "unrecorded", .keys = 5, .lease = KW_LEASE_EXPIRED};
     struct kw_failover_node member = RUNNING(KW_SYNC_IN, &info);
+    info.order.synced_term = 5;
     assert_int_equal(plan_restart(plain, &aof, member), WAITS); /* no failover has chosen it */
     member.replaced = true;
     assert_int_equal(plan_restart(durable, &aof, member), REPLACED);
@@ -175,6 +176,8 @@ static void test_abandoned_candidate_returns_as_a_primary(void **state KW_UNUSED
     info = (struct kw_node_info){.role = "master", .lease = KW_LEASE_WAITING}; /* restarted without its data */
     assert_int_equal(plan_restart(plain, &aof, member), KEPT);
     assert_int_equal(plan_restart(plain, &empty, member), KEPT);
+    info.lease = KW_LEASE_EXPIRED; /* it was then demoted, and the module stopped its replication */
+    assert_int_equal(plan_restart(plain, &aof, member), KEPT);
 }
 
 /* Offsets cannot show whether such a replica is ahead of an append-only file, or hours behind it. */
