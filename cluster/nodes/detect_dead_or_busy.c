@@ -30,6 +30,7 @@ enum {
     DIAL_MS = 250,        /* timeout of a connect probe */
     KEEPALIVE_S = 1,      /* the shortest interval that the kernel supports */
     DIAL_PAUSE_MS = 1000, /* between probes of a failed node; a frozen one queues each in its backlog */
+    SPARE_LATE_MS = 750,
     SPARE_TIMEOUT_MS = 3600 * 1000, /* the highest 'busy-timeout' */
     STALL_MS = 3 * TICK_MS,
     /* How long a restarted primary is still reported as GONE. Redis starts serving after two seconds. */
@@ -56,7 +57,8 @@ struct monitor {
     uint64_t started_ms, last_reply_ms; /* last_reply_ms is 0 before the first reply */
     uint64_t pending_ms;                /* send time of the pending PING or INFO; 0 if none */
     uint64_t pinged_ms, info_sent_ms, saves_queried_ms;
-    uint64_t dialed_ms, spare_reply_ms;
+    uint64_t dialed_ms;
+    uint64_t spare_pending_ms, spare_reply_ms; /* of the pending PING and of the last late reply; 0 if none */
     uint64_t restarted_ms;
     uint64_t access_checked_ms;
     struct aof_mark marks[AOF_MARKS]; /* newest first; cleared when a restarted primary has been compared with them */
@@ -167,9 +169,11 @@ static void open_spare(struct monitor *monitor) {
     monitor->spare = kw_control_link_new(monitor->owner->loop, &options);
 }
 
+/* A node that replies at once is not busy. It ignores new connections, and so cannot get a lease. */
 static void on_spare_pong(void *ctx, const redisReply *reply) {
     struct monitor *monitor = ctx;
-    if (reply) monitor->spare_reply_ms = kw_clock_ms();
+    if (reply && kw_clock_ms() - monitor->spare_pending_ms >= SPARE_LATE_MS) monitor->spare_reply_ms = kw_clock_ms();
+    monitor->spare_pending_ms = 0;
 }
 
 /*
@@ -178,7 +182,9 @@ static void on_spare_pong(void *ctx, const redisReply *reply) {
  */
 static void ping_spare(struct monitor *monitor) {
     const char *argv[] = {"PING"};
-    if (monitor->spare) (void)kw_control_link_command(monitor->spare, on_spare_pong, monitor, 1, argv, NULL);
+    if (!monitor->spare || monitor->spare_pending_ms) return;
+    if (kw_control_link_command(monitor->spare, on_spare_pong, monitor, 1, argv, NULL) == 0)
+        monitor->spare_pending_ms = kw_clock_ms();
 }
 
 /* ---- connect probes */

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import resource
 import signal
 import socket
 import subprocess
@@ -140,6 +141,20 @@ class BusyNodes(harness.ProxyTest):
             self.assertEqual([direct.read() for _ in range(5)], [b"OK"] * 5)
         self.assertEqual(self.c("INCR", "counter"), 1)
         self.assertNotIn("is unresponsive", self.meta.leader().log())
+
+    def test_primary_that_serves_only_old_connections_is_replaced(self):
+        """The metadata node loses every connection but its spare one, which is idle."""
+        self.configure("busy-timeout", 4000)
+        with self.primary.client() as direct:
+
+            def clients():
+                return [dict(field.split("=", 1) for field in line.split()) for line in direct("CLIENT", "LIST", "TYPE", "normal").decode().splitlines()]
+
+            wait_until(lambda: any(c["cmd"] == "ping" and int(c["idle"]) > 2 for c in clients()), 30, "an idle connection")
+            resource.prlimit(self.primary.proc.pid, resource.RLIMIT_NOFILE, (3, 3))
+            direct.pipeline([("CLIENT", "KILL", "ID", c["id"]) for c in clients() if int(c["idle"]) <= 2])
+            self.wait_logged("is unresponsive")
+        self.primary.kill()
 
     def test_crash_of_a_busy_primary_is_noticed(self):
         self.configure("busy-timeout", 600000)
