@@ -201,7 +201,7 @@ static void abort_hold(void) {
         end_hold(IMPORTING);
     } else if (kw_atomic_prevent_takeover(true)) {
         state.stage = ABORTING;
-        (void)kw_call_succeeded(rm.Call(kw_context, "CLIENT", "ccl", "KILL", "ID", state.held_client), NULL);
+        kw_atomic_cancel_import();
     }
 }
 
@@ -369,6 +369,8 @@ static int handover_command(rm_context *context, rm_string **argv, int argc) {
     if (argc == 2 && kw_text_is(action, "revoke")) {
         if (state.stage == RELEASED && !kw_fenced) change_slots("ADDSLOTSRANGE");
         if (owns_slots()) kw_handover_reset(); /* the target's claim may have just arrived */
+    } else if (argc == 2 && is_valkey && kw_text_is(action, "cancel")) {
+        kw_atomic_cancel_import();
     } else if (argc == 2 && kw_text_is(action, "end")) {
         kw_handover_reset();
     } else if (argc != 1 && (argc != 7 || !kw_text_is(action, "permit") || !read_permit(argv + 2))) {

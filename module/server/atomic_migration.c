@@ -114,6 +114,10 @@ void kw_atomic_cancel_job(void) {
     (void)kw_call_succeeded(reply, NULL);
 }
 
+void kw_atomic_cancel_import(void) {
+    (void)kw_call_succeeded(rm.Call(kw_context, "CLIENT", "ccc", "KILL", "FLAGS", "i"), NULL);
+}
+
 bool kw_atomic_prevent_takeover(bool on) {
     return kw_call_succeeded(rm.Call(kw_context, "DEBUG", "ccl", "SLOTMIGRATION", "PREVENT-FAILOVER", (long long)on),
                              NULL);

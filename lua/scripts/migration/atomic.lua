@@ -7,7 +7,7 @@
 --   status   Changes nothing.
 --   permit   Makes the module guard the window's job, and permits its handover.
 --   start    The same, and starts a job. Redis starts it on the target, and Valkey on the source.
---   cancel   Cancels the job, unless it is committed. Valkey can only cancel on the source.
+--   cancel   Cancels the job, unless it is committed. Valkey has no command for that on the target, so the module does it.
 --   revoke   On the source: also cancels a committed job, and takes the slots back with a new epoch.
 --
 -- Returns the state after the action: the job's state, its other node, its last error, whether it has moved the slots,
@@ -37,7 +37,8 @@ local function command(valkey_form, redis_form)
   return is_valkey and valkey_form or redis_form
 end
 local LIST = command({ 'CLUSTER', 'GETSLOTMIGRATIONS' }, { 'CLUSTER', 'MIGRATION', 'STATUS', 'ALL' })
-local CANCEL = command({ 'CLUSTER', 'CANCELSLOTMIGRATIONS' }, { 'CLUSTER', 'MIGRATION', 'CANCEL', 'ALL' })
+local VALKEY_CANCEL = is_source and { 'CLUSTER', 'CANCELSLOTMIGRATIONS' } or { 'KW.HANDOVER', 'CANCEL' }
+local CANCEL = command(VALKEY_CANCEL, { 'CLUSTER', 'MIGRATION', 'CANCEL', 'ALL' })
 local START = command({ 'CLUSTER', 'MIGRATESLOTS', 'SLOTSRANGE' }, { 'CLUSTER', 'MIGRATION', 'IMPORT' })
 for i = FIRST_SLOT, #ARGV do
   START[#START + 1] = ARGV[i]
@@ -104,7 +105,7 @@ elseif action ~= 'status' then
     redis.call('CLUSTER', 'BUMPEPOCH') -- outbids a claim that a replaced target sent before it failed
     redis.call('KW.HANDOVER', 'REVOKE')
   end
-  reply = job.state ~= 'none' and (is_source or not is_valkey) and not is_committed() and redis.pcall(unpack(CANCEL))
+  reply = job.state ~= 'none' and not is_committed() and redis.pcall(unpack(CANCEL))
 end
 if reply then
   job = find_job()

@@ -514,6 +514,24 @@ class Faults:
         self.source.start()
         self.finish()
 
+    def test_unresponsive_source_is_replaced(self):
+        """Its connection to the target stays open, so the target's job does not end by itself."""
+        self.start()
+        successor, leader = self.replica_of(self.source), self.meta.leader()
+        self.target("CONFIG", "SET", "repl-timeout", 600)
+        self.begin_and_stop_before_handover()
+        self.freeze(self.source)
+        leader("CONFIG", "SET", "busy-timeout", 0)
+        leader("CONFIG", "SET", "down-after", 1000)
+        wait_until(lambda: successor("ROLE")[0] == b"master", 20, "the failover")
+        leader("CONFIG", "SET", "down-after", 60000)
+        self.c.ok("SET", self.tag, "acknowledged")
+        self.source.thaw()
+        self.delay_handover(False)
+        self.finish()
+        self.assertEqual(self.c("GET", self.tag), b"acknowledged")
+        self.assert_idle(successor, self.target)
+
     def test_promotion_is_not_replicated(self):
         """The target's successor drops the imported keys when it is promoted, which the server counts as a write."""
         self.start()
