@@ -58,6 +58,14 @@ static void disconnect(struct kw_migration_peer *peer) {
     }
 }
 
+/* Fails the commands in flight, without waiting for their timeout. */
+static void reconnect(struct kw_migration *mig, struct kw_migration_peer *peer) {
+    int index = kw_map_find(kw_migration_map(mig), peer->id);
+    if (index < 0) return;
+    disconnect(peer);
+    peer->link = new_link(mig, &kw_migration_map(mig)->nodes[index], false);
+}
+
 /* Connects to the current address of the primary of the shard of `node`, or disconnects if that is unknown. */
 static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *peer, const char *node) {
     const struct kw_map *map = kw_migration_map(mig);
@@ -416,7 +424,7 @@ static void load_failover(struct kw_migration *mig) {
     if (exists && kw_failover_op_parse(&op, item.value, item.value_len))
         exists = !kw_handover_blocks_failover(state, &op);
     if (exists != mig->failover) kw_migration_reset_progress(mig);
-    if (exists && !mig->failover) kw_atomic_on_failover(mig);
+    if (exists && !mig->failover && kw_atomic_on_failover(mig)) reconnect(mig, &mig->from);
     mig->failover = exists;
 }
 

@@ -443,12 +443,13 @@ static void cancel_job(struct kw_migration *mig, const char *problem) {
 }
 
 /* Redis would restart the job with the source's successor and pause it, while POLL may still wait for the source. */
-void kw_atomic_on_failover(struct kw_migration *mig) {
+bool kw_atomic_on_failover(struct kw_migration *mig) {
     if (!mig->is_leader || mig->op.step != KW_MIGRATION_ATOMIC || !kw_migration_is_replaced(mig, &mig->from) ||
         !kw_migration_can_continue(mig, &mig->to))
-        return;
+        return false;
     struct kw_node_command call = build_action(mig, &mig->to, "cancel");
     (void)kw_node_command_send(&call, mig->to.link, NULL, NULL); /* POLL repeats it */
+    return mig->busy && mig->step.action == KW_MIGRATION_POLL;
 }
 
 /* ---- starting, watching and finishing a job */

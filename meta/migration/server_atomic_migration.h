@@ -73,5 +73,5 @@ void kw_migration_copy_libraries(struct kw_migration *mig);
 void kw_atomic_poll(struct kw_migration *mig);
 /* Returns the delay before the next POLL. */
 unsigned kw_atomic_poll_delay_ms(const struct kw_migration *mig);
-/* Call this when a failover begins, even in the middle of a step. */
-void kw_atomic_on_failover(struct kw_migration *mig);
+/* Call this when a failover begins, even during a step. Returns true if a POLL of the failed source delays it. */
+bool kw_atomic_on_failover(struct kw_migration *mig);
