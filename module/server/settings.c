@@ -31,6 +31,16 @@ void kw_setting_prevent_elections(void) {
     (void)kw_call_succeeded(reply, "disable Redis Cluster's own failover");
 }
 
+void kw_setting_prevent_yield(bool on) {
+    static const char name[] = "busy-reply-threshold", one_day_ms[] = "86400000";
+    static char saved[KW_SETTING_SIZE]; /* empty unless the setting is raised */
+    bool is_raised = saved[0] != '\0';
+    if (on == is_raised || (on && !kw_setting_get(name, saved).length)) return;
+    rm_reply *reply = rm.Call(kw_context, "CONFIG", "ccc", "SET", name, on ? one_day_ms : saved);
+    (void)kw_call_succeeded(reply, "set 'busy-reply-threshold'");
+    if (!on) saved[0] = '\0';
+}
+
 /* Returns the last value of 'appendonly' in the files that match `pattern` and those they include, or else `value`. */
 static int read_appendonly(const char *pattern, int value, int depth) {
     glob_t paths;

@@ -118,6 +118,15 @@ local function find_undecided_slots()
   return primary and not is_decided and window or ''
 end
 
+-- A slow script yields, and the node then replies on the cluster bus. Valkey would claim the slots that its promotion has
+-- taken before this script drops them, and their owner would delete its keys.
+local function allow_yield(is_allowed)
+  if redis.SERVER_NAME == 'valkey' then
+    redis.pcall('KW.HANDOVER', is_allowed and 'YIELD' or 'NOYIELD') -- the node may lack the module
+  end
+end
+
+allow_yield(false)
 -- The replication stream may have reported an atomic takeover that this node has missed on the cluster bus.
 local is_taken = state:match('keyway_taken_window:(%d+)') == target
 local undecided = step == 'import' and redis.SERVER_NAME == 'valkey' and find_undecided_slots() or ''
@@ -132,6 +141,7 @@ unassign(set_of(undecided))
 forget_foreign_slots()
 if needs_election() then
   redis.call('CLUSTER', 'FAILOVER', 'FORCE') -- even without votes, this raises the highest epoch for the next TAKEOVER
+  allow_yield(true)
   return redis.status_reply('ELECTION')
 end
 local missing, added = find_missing_slots()
@@ -148,4 +158,5 @@ if step == 'open' then
 elseif step == 'accept' then
   accept_window()
 end
+allow_yield(true)
 return added > 0 and added or reply

@@ -840,6 +840,30 @@ class OnRedis(Contents, AtomicTest):
 class OnValkey(Contents, AtomicTest):
     release = "valkey-9.1"
 
+    def test_slow_promotion_does_not_claim_an_unfinished_import(self):
+        """The server takes the slot until the script drops it. A script that yields would let a heartbeat claim it."""
+        self.start()
+        successor = self.replica_of(self.target)
+        threshold = successor("CONFIG", "GET", "busy-reply-threshold")
+        earlier = successor.calls("set")
+        self.begin_and_stop_before_handover()
+        wait_until(lambda: successor.calls("set") - earlier >= len(self.names), 30, "the replica to have the keys")
+        self.source("CONFIG", "SET", "cluster-ping-interval", 50)
+        with open(successor.log_path) as log:
+            self.target.kill()
+            deadline = time.monotonic() + 30
+            while "Taking over the primary" not in log.read():  # the script ends within milliseconds
+                self.assertLess(time.monotonic(), deadline)
+                time.sleep(0.0002)
+        successor.proc.send_signal(signal.SIGSTOP)
+        time.sleep(0.6)  # longer than the threshold
+        successor.proc.send_signal(signal.SIGCONT)
+        self.target.start()
+        self.delay_handover(False)
+        self.finish()
+        self.assertEqual(successor("CONFIG", "GET", "busy-reply-threshold"), threshold)
+        self.assertNotIn("Slow script detected", successor.log_tail(1000))
+
     def test_restart_keeps_keys_that_arrive_individually_after_an_interrupted_job(self):
         """At startup, the server deletes the keys of each job that its file does not end, unless it owns their slots."""
         self.replicas = 0
