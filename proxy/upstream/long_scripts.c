@@ -36,7 +36,7 @@ static uint64_t occupied_us(const struct kw_node *node, uint64_t now_us) {
 static void on_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
     static struct kw_log_limit limits[2];
     bool killed = text[0] == '+', written = kw_resp_is_error(text, len, "UNKILLABLE");
-    if (!killed && !written) return; /* the script had already finished */
+    if (!killed && !written) return; /* no script was running */
     kw_log_limited(&limits[killed], KW_LOG_WARNING,
                    "A script on node %s exceeded 'script-kill-after' and %s. Run KEYWAY SCRIPTS for statistics.",
                    link->node->addr, killed ? "was killed" : "cannot be killed because it has already written");
@@ -44,17 +44,18 @@ static void on_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, con
 
 /*
  * SCRIPT KILL stops whichever script is running, which may belong to another client. So it is sent only if the node has
- * been unresponsive or busy for the entire limit, which means that the running script has exceeded it.
+ * been unresponsive or busy for the entire limit, which means that the running script has exceeded it. It is repeated,
+ * because it can arrive before this script has started.
  */
 static void kill_if_too_long(struct kw_link *link, const struct kw_request *req, uint64_t now_us) {
     static const struct kw_reply_handler handler = {.reply = on_reply};
     uint64_t limit_us = kw_server_limits(link->worker->server)->script_kill_us;
     if (!limit_us || !(req->flags & KW_REQF_SCRIPT) || (!req->cmd && !is_txn_step(req))) return;
-    if (link->killed_us == req->sent_us || now_us - req->sent_us < limit_us) return;
+    if (now_us - link->killed_us < limit_us || now_us - req->sent_us < limit_us) return;
     if (occupied_us(link->node, now_us) < limit_us) return;
     struct kw_link *admin = kw_link_pick(link->node, KW_LINK_ADMIN, 0);
-    if (!admin) return;
-    link->killed_us = req->sent_us;
+    if (!admin || (admin->head && link->killed_us > req->sent_us)) return;
+    link->killed_us = now_us;
     kw_link_send_command(admin, &handler, "%s KILL", is_native_function(req) ? "FUNCTION" : "SCRIPT");
 }
 

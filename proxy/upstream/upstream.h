@@ -185,7 +185,7 @@ struct kw_link {
     struct kw_reply_scan scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's context */
-    uint64_t killed_us;                /* sent_us of the last script killed; see upstream/long_scripts.c */
+    uint64_t killed_us;                /* when SCRIPT KILL was last sent; see upstream/long_scripts.c */
     struct kw_script_set scripts;      /* scripts loaded through this link */
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */

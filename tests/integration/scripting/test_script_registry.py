@@ -199,9 +199,21 @@ class Registry(TwoProxies):
         first.ok("CONFIG", "SET", "script-kill-after", 400)
         self.addCleanup(first, "CONFIG", "SET", "script-kill-after", 0)
         self.assertIn("SCRIPT KILL", first("EVAL", "while true do end", 1, key).text)
-        written = "redis.call('SET', KEYS[1], 1) " + harness.LUA_BUSY + "busy(3) return 'written'"
+        written = "redis.call('SET', KEYS[1], 1) repeat until redis.call('INFO', 'errorstats'):find('UNKILLABLE') return 'written'"
         self.assertEqual(first("EVAL", written, 1, key), b"written")
         wait_until(lambda: "because it has already written" in self.proxy.log(), 5, "the log message")
+
+    @pytest.mark.core
+    def test_script_that_starts_late_is_killed(self):
+        client, node = self.client(), self.cluster.primary_of(0)
+        client.ok("CONFIG", "SET", "script-kill-after", 400)
+        self.addCleanup(self.client(), "CONFIG", "SET", "script-kill-after", 0)
+        kills = node.calls("script|kill")
+        node("CLIENT", "PAUSE", 20000, "WRITE")
+        client.cmd("EVAL", "while true do end", 1, self.cluster.key(0, "late"))
+        wait_until(lambda: node.calls("script|kill") > kills, what="a kill that finds no script")
+        node("CLIENT", "UNPAUSE")
+        self.assertIn("SCRIPT KILL", client.read().text)
 
     @pytest.mark.core
     def test_functions_exist_on_every_shard(self):
