@@ -617,7 +617,7 @@ static void plan_resolve(struct kw_txn *txn) {
 void kw_txn_plan_release(struct kw_txn *txn) {
     bool home_first = txn->phase == KW_PHASE_RELEASING_HOME;
     if (txn->phase == KW_PHASE_PURGING) {
-        step_for(txn, txn->seen_slot);
+        add_slot(step_for(txn, txn->seen_slot), txn->seen_slot);
     } else {
         add_locked_slots(txn, home_first ? step_for(txn, txn->home_slot) : NULL);
     }

@@ -166,10 +166,17 @@ kw_list kw_locks_list(kw_step *s, int slot) {
     return s->server->has_locks(slot) ? s->server->get_fields(&s->scratch, kw_lock_hash(s, slot)) : (kw_list){0};
 }
 
+static uint32_t holder_bit(const kw_step *s) {
+    return 1U << kw_text_hash(s->id) % 32;
+}
+
 void kw_lock_set(kw_step *s, kw_text key, kw_text detail) {
     KW_MODULE_ASSERT(s->id.length > 0 && !s->is_malformed); /* nobody could release the lock */
     kw_text value = kw_arena_join(&s->scratch, LIST(s->id, TEXT(" "), detail));
-    kw_step_set_fields(s, kw_lock_hash(s, kw_text_slot(key)), LIST(key, value));
+    int slot = kw_text_slot(key);
+    uint32_t *holders = &s->server->node->holders[slot];
+    *holders = (s->server->has_locks(slot) ? *holders : 0) | holder_bit(s);
+    kw_step_set_fields(s, kw_lock_hash(s, slot), LIST(key, value));
 }
 
 /* A client that is blocked in BLMOVE would push to the key without passing the filter again. */
@@ -287,9 +294,17 @@ static void step_release(kw_step *s) {
         if (kw_step_check_local(s, s->slots[i])) kw_step_release_slot(s, s->slots[i]);
 }
 
+/*
+ * A recovery passes the slot in which it has seen a lock, and skips the slots of other holders. Otherwise, the cost of
+ * many recoveries would be quadratic. The filter can miss an inherited lock, which a later recovery then finds.
+ */
 static void each_locked_slot(kw_step *s, void (*visit)(kw_step *s, int slot)) {
-    for (int slot = 0; slot < KW_SLOTS && kw_step_check_request(s, true); slot++) {
-        if (!s->server->has_locks(slot) || !kw_step_is_local(s, slot)) continue;
+    if (!kw_step_check_request(s, true)) return;
+    uint32_t wanted = s->slot_count == 1 && visit == kw_step_release_slot ? holder_bit(s) : UINT32_MAX;
+    for (int slot = 0; slot < KW_SLOTS; slot++) {
+        uint32_t holders = s->server->node->holders[slot];
+        if (!s->server->has_locks(slot) || (holders && !(holders & wanted) && slot != s->slots[0])) continue;
+        if (!kw_step_check_request(s, true) || !kw_step_is_local(s, slot)) continue;
         visit(s, slot);
         kw_arena_reset(&s->scratch);
     }

@@ -11,6 +11,7 @@
 #pragma once
 
 #include "module/lib/arena.h"
+#include "module/lib/slots.h"
 #include "module/server/catalog.h"
 
 enum {
@@ -30,7 +31,8 @@ typedef struct {
         char id[KW_MAX_ID_LENGTH + 1], ticket[KW_MAX_ID_LENGTH + 1]; /* the ticket is empty if there is none */
         int slot;
         long long since_ms;
-    } turn; /* the recorded attempt that has not run yet */
+    } turn;                     /* the recorded attempt that has not run yet */
+    uint32_t holders[KW_SLOTS]; /* a Bloom filter of the transactions that have locked keys here; 0: unknown */
 } kw_step_node;
 
 /* Results are allocated from the arena. The functions that change something return false if they could not. */
