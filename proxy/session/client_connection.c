@@ -190,13 +190,24 @@ static void on_half_close(struct kw_session *session) {
     kw_session_mark_dirty(session);
 }
 
+/* As in Redis, the commands that were received still run. Each later write fails too, which discards their replies. */
+static void on_broken(struct kw_session *session) {
+    bool has_unsent = session->pipeline.parked > 0 || kw_intake_waiting(session);
+    if (has_unsent && !session->pipeline.leaving && !kw_flow_is_blocked(session) && !kw_delivery_pending(session)) {
+        kw_outq_clear(&session->pipeline.out, session->worker->pool);
+        on_half_close(session);
+    } else {
+        kw_session_close(session);
+    }
+}
+
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
     if (err == UV_EOF) {
         /* A client may half-close after a pipeline. It still gets all its replies. */
         on_half_close(session);
     } else {
-        kw_session_close(session);
+        on_broken(session);
     }
 }
 
@@ -238,10 +249,7 @@ void kw_session_resume(struct kw_session *session) {
 static void on_flushed(struct kw_stream *stream, int status) {
     struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
     if (session->pipeline.closing) return;
-    if (status < 0) {
-        kw_session_close(session);
-        return;
-    }
+    if (status < 0) on_broken(session);
     session->last_s = session->wrote_s = kw_worker_now_s(session->worker);
     kw_session_mark_dirty(session);
 }
@@ -309,8 +317,8 @@ static bool write_out(struct kw_session *session) {
     worker->stats.bytes_out += before - session->pipeline.out.bytes;
     if (KW_UNLIKELY(session->checked)) kw_session_charge_output(session, before - session->pipeline.out.bytes);
     if (!session->stream.writing) session->last_s = now_s;
-    if (err) kw_session_close(session);
-    return err == 0;
+    if (err) on_broken(session);
+    return !session->pipeline.closing;
 }
 
 static void flush(struct kw_session *session) {

@@ -2,6 +2,7 @@
 
 import itertools
 import select
+import socket
 import time
 
 import pytest
@@ -141,16 +142,27 @@ class SharedKey(ContentionTest):
     def test_clients_disconnect_while_queued(self):
         users = [self.user() for _ in range(4)]
         (reply,) = self.queue_up(self.score(self.user()))
-        for user in users:
+        for count, user in enumerate(users, 1):
             with self.proxy.client() as client:
                 send(client, self.score(user) + [("EVAL", LIMITER, 2, user, self.a, HOUR_MS)] * 2)
-                wait_until(lambda: self.stat("requests_waiting") == 5, what="the client's transactions to queue up")
+                wait_until(lambda: self.stat("requests_waiting") == 2 + 3 * count, what="the client's transactions to queue up")
                 client.reset()
-            wait_until(lambda: self.stat("requests_waiting") == 2, what="the proxy to drop the client")
         self.thaw(self.home)
         self.assertEqual(reply(), [1, b"1"])
-        wait_until(lambda: self.c("MGET", *users) == [b"1"] * 4, what="the started transactions to finish")
+        wait_until(lambda: self.c("MGET", *users) == [b"3"] * 4, what="all their transactions to finish")
         self.assertEqual([self.c("ZSCORE", self.board, user) for user in users], [b"1"] * 4)
+
+    @pytest.mark.asan
+    def test_client_is_killed_while_queued(self):
+        user, client = self.user(), self.client()
+        number = client("CLIENT", "ID")
+        (reply,) = self.queue_up(self.score(self.user()))
+        send(client, self.score(user) + [("EVAL", LIMITER, 2, user, self.a, HOUR_MS)] * 2)
+        wait_until(lambda: self.stat("requests_waiting") == 5, what="the client's transactions to queue up")
+        self.assertEqual(self.c("CLIENT", "KILL", "ID", number), 1)
+        self.thaw(self.home)
+        self.assertEqual(reply(), [1, b"1"])
+        self.assertIn(self.c.pipeline(self.score(user))[-1], ([1, b"1"], [2, b"2"]))
 
     @pytest.mark.slow
     def test_large_pipelines_on_shared_keys_do_not_time_out(self):
@@ -305,6 +317,21 @@ class OneConnection(ContentionTest):
         self.assertEqual(self.c("GET", self.a), b"70")
         self.thaw(self.home)
         self.assertEqual(client.read_n(4), [[70, 130], 71, 1, b"130"])
+
+    @pytest.mark.core
+    def test_received_commands_run_after_a_disconnect(self):
+        """The client does not read its replies. The home node shows what a single server does."""
+        for how in ("close", "reset", "half-close"):
+            for server, second in ((self.home, self.board), (self.proxy, self.b)):
+                with self.subTest(how, is_proxy=server is self.proxy), server.client() as client:
+                    self.c.ok("MSET", self.a, 0, second, 0)
+                    number = client("CLIENT", "ID")
+                    send(client, (multi(("INCR", self.a), ("INCR", second)) + [("INCR", second)]) * 20)
+                    client.sock.shutdown(socket.SHUT_WR) if how == "half-close" else getattr(client, how)()
+                    admin = self.enterContext(server.client())
+                    wait_until(lambda: not admin("CLIENT", "LIST", "ID", number), 30, "the connection to close")
+                    wait_until(lambda: self.c("MGET", self.a, second) == [b"20", b"40"], 5, "all commands to run")
+        self.c.ok("DEL", self.board)
 
     def test_bundle_does_not_overtake_a_transaction(self):
         """A multi-key write that had to wait is sent together with the next commands for its slot."""
