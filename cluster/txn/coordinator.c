@@ -257,7 +257,7 @@ static void abort_attempt(struct kw_txn *txn) {
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
     case KW_STATUS_RESERVED: record_conflict(txn); break;
-    case KW_STATUS_LATE: txn->deadline_ms *= txn->deadline_ms < KW_TXN_MAX_DEADLINE_MS ? 2 : 1; break;
+    case KW_STATUS_LATE: kw_txn_extend_deadline(txn); break;
     case KW_STATUS_REPLACED: kw_txn_reply_error(txn, "TRYAGAIN ", replaced); break;
     case KW_STATUS_NOMODULE: txn->lacks_module = true; break;
     case KW_STATUS_EVICTING: txn->lock_failure = kw_txn_lock_failure(txn->status); break;

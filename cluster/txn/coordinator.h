@@ -115,6 +115,8 @@ struct kw_txn_summary {
     bool stale_topology;   /* a node did not own a slot that was sent to it */
     const char *fault;     /* why it stopped unfinished after its commit point, or NULL */
     uint64_t overtaken_us; /* when it last yielded to a transaction that it had not met before, or 0; not a stall */
+    uint64_t blocked_us;   /* when a step last met a lock or an unavailable slot, or 0 */
+    uint64_t late_us;      /* when an attempt last missed its deadline, or 0 */
 };
 
 struct kw_txn;

@@ -262,6 +262,9 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
 /* Gives each command that was added to the program an empty entry in txn->replies, which has `count` so far. */
 void kw_txn_grow_replies(struct kw_txn *txn, size_t count);
 
+/* Gives the next attempt more time than the late one has taken. */
+void kw_txn_extend_deadline(struct kw_txn *txn);
+
 /* Returns true if a heartbeat has renewed the record, or has found none that a recovery could be timing. */
 bool kw_txn_delays_recovery(const struct kw_arg *reply);
 

@@ -343,6 +343,13 @@ static void take_silence(struct kw_txn *txn, bool was_recorded) {
     txn->hops.failures += was_recorded && txn->program.needs_hops;
 }
 
+void kw_txn_extend_deadline(struct kw_txn *txn) {
+    uint64_t taken_ms = (txn->time.now_us - txn->attempt.started_us) / 1000;
+    if (taken_ms >= txn->deadline_ms) txn->summary.late_us = txn->time.now_us; /* otherwise, a clock is skewed */
+    uint64_t next_ms = 2 * (taken_ms > txn->deadline_ms ? taken_ms : txn->deadline_ms);
+    txn->deadline_ms = next_ms < KW_TXN_MAX_DEADLINE_MS ? (unsigned)next_ms : KW_TXN_MAX_DEADLINE_MS;
+}
+
 static void report_conflict(const struct kw_txn *txn, const struct kw_txn_step *step) {
     const struct kw_txn_cluster *cluster = &txn->options.cluster;
     if (!cluster->on_conflict || txn->conflicts > 0 || txn->attempt.committed) return;
@@ -365,7 +372,10 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
     } else {
         take_loss(txn, step);
     }
-    if (status == KW_STATUS_CONFLICT || status == KW_STATUS_RESERVED) report_conflict(txn, step);
+    bool is_contended = status == KW_STATUS_CONFLICT || status == KW_STATUS_RESERVED;
+    if (is_contended) report_conflict(txn, step);
+    if (is_contended || status == KW_STATUS_PAUSED || status == KW_STATUS_MOVED)
+        txn->summary.blocked_us = txn->time.now_us;
     if (first) first->is_recorded = status == KW_STATUS_RECORDED;
     return status;
 }

@@ -8,7 +8,8 @@
  *
  * Runs also take turns on the nodes' time. If all of them started at once, they would miss their deadlines and start
  * over, and other clients' commands would wait behind their steps. Small and large runs are limited separately, so that
- * a small one does not wait for a queue of large ones. So are the runs that need a stalled shard.
+ * a small one does not wait for a queue of large ones. So are the runs that need an unresponsive shard.
+ * A run that is merely slow keeps its turn, because starting more would make all of them slower.
  */
 #include <stdatomic.h>
 
@@ -22,7 +23,7 @@
 
 /* The unit of load is the work of locking one key. */
 enum { BASE_LOAD = 4, LARGE_LOAD = 40, LOAD_PER_SHARD = 1000, COMMANDS_PER_LOAD = 8, BYTES_PER_LOAD = 2048 };
-enum { STALL_MEMORY_US = 2 * 1000 * 1000 }; /* longer than it takes the next run to stall */
+enum { STALL_US = 1000 * 1000, MAX_THROTTLE = 950, RECOVERY_PER_TICK = 3 };
 
 enum use { LOCKED, AT_HOME, AT_HOME_OF_BATCH, USE_COUNT };
 
@@ -152,36 +153,26 @@ static size_t load_of(const struct kw_txn_run *run) {
            program->frames.len / BYTES_PER_LOAD;
 }
 
-static uint64_t shard_bit(const struct kw_txn_run *run, const struct kw_txn_key *key) {
-    return 1ULL << run->scheduler->worker->routes.owner[key->slot] % 64;
+void kw_txn_queue_note_slot(struct kw_txn_run *run, unsigned slot) {
+    run->shards |= 1ULL << run->scheduler->worker->routes.owner[slot] % 64;
 }
 
-/* Returns the shards that would delay the run now. */
-static uint64_t unresponsive_shards_of(const struct kw_txn_run *run) {
-    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    uint64_t shards = 0;
-    for (size_t i = 0; i < program->key_count; i++) {
-        const struct kw_node *node = kw_worker_owner(run->scheduler->worker, program->keys[i]->slot);
-        if (!node || !kw_node_is_responsive(node) || kw_txn_replication_is_stalled(run->scheduler, node))
-            shards |= shard_bit(run, program->keys[i]);
+/* Returns those of `shards` that would delay a run now. */
+static uint64_t unresponsive_among(const struct kw_txn_scheduler *scheduler, uint64_t shards) {
+    uint64_t now_us = kw_worker_now_us(scheduler->worker), unresponsive = 0;
+    for (const struct kw_node *node = scheduler->worker->nodes; node; node = node->next) {
+        uint64_t bit = 1ULL << node->index % 64;
+        if (!node->serves_slots || !(shards & bit)) continue;
+        bool rejects = node->outage.cause && now_us - node->outage.seen_us < KW_UNRESPONSIVE_US;
+        if (rejects || !kw_node_is_responsive(node) || kw_txn_replication_is_stalled(scheduler, node))
+            unresponsive |= bit;
     }
-    return shards;
-}
-
-static bool has_recent_stall(const struct kw_txn_scheduler *scheduler) {
-    return kw_worker_now_us(scheduler->worker) - scheduler->stalled_us < STALL_MEMORY_US;
-}
-
-/* If all shards respond, the last run may have stalled on a lock, on any of its shards. */
-static bool may_stall(const struct kw_txn_run *run) {
-    const struct kw_txn_scheduler *scheduler = run->scheduler;
-    if (!has_recent_stall(scheduler)) return false;
-    if (scheduler->unresponsive_shards) return (run->shards & scheduler->unresponsive_shards) != 0;
-    return !(scheduler->stalled_shards & ~run->shards);
+    return unresponsive;
 }
 
 static unsigned load_class_of(const struct kw_txn_run *run) {
-    return (load_of(run) >= LARGE_LOAD ? KW_LOAD_LARGE : 0) | (may_stall(run) ? KW_LOAD_STALLED : 0);
+    bool is_stalled = run->shards & run->scheduler->stalled_shards;
+    return (load_of(run) >= LARGE_LOAD ? KW_LOAD_LARGE : 0) | (is_stalled ? KW_LOAD_STALLED : 0);
 }
 
 /* Returns true if no run has stalled since this one was queued. */
@@ -193,7 +184,7 @@ static bool queue_has_moved(const struct kw_txn_run *run) {
 static bool has_room(const struct kw_txn_run *run) {
     const struct kw_txn_scheduler *scheduler = run->scheduler;
     const struct kw_topology *topology = scheduler->worker->topology;
-    size_t limit = topology ? (size_t)topology->primary_count * LOAD_PER_SHARD : SIZE_MAX;
+    size_t limit = topology ? (size_t)topology->primary_count * (LOAD_PER_SHARD - scheduler->throttle) : SIZE_MAX;
     unsigned load_class = load_class_of(run);
     if (scheduler->load[load_class] * scheduler->worker->server->worker_count <= limit) return true;
     return atomic_load(&total_load[load_class]) < limit;
@@ -217,7 +208,8 @@ static void gather(struct kw_txn_run *run) {
     struct kw_txn_run *next;
     for (struct kw_txn_run *other = TAILQ_NEXT(run, queue_entry); other; other = next) {
         next = TAILQ_NEXT(other, queue_entry);
-        if (kw_txn_batch_attracts(run, other) && can_use(run, other->txn) && !unresponsive_shards_of(other))
+        if (kw_txn_batch_attracts(run, other) && can_use(run, other->txn) &&
+            !unresponsive_among(run->scheduler, other->shards))
             kw_txn_batch_absorb(run, other);
     }
 }
@@ -226,7 +218,7 @@ static void gather(struct kw_txn_run *run) {
 void kw_txn_queue_add(struct kw_txn_run *run) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    for (size_t i = 0; i < program->key_count; i++) run->shards |= shard_bit(run, program->keys[i]);
+    for (size_t i = 0; i < program->key_count; i++) kw_txn_queue_note_slot(run, program->keys[i]->slot);
     if (!kw_txn_will_lock(run->txn)) {
         kw_txn_run_wake(run);
     } else if (!run->batch.first && !scheduler->queue_due && has_room(run) && can_use(run, run->txn)) {
@@ -246,7 +238,8 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
     for (struct kw_txn_run *run = TAILQ_FIRST(&scheduler->queue); run; run = next) {
         (void)drop_claims(run, false);
         bool starts = has_room(run) && can_use(run, run->txn);
-        bool is_canceled = starts && run->batch.first && unresponsive_shards_of(run) && kw_txn_cancel(run->txn);
+        bool is_canceled =
+            starts && run->batch.first && unresponsive_among(scheduler, run->shards) && kw_txn_cancel(run->txn);
         if (starts && run->batch.first && !is_canceled) gather(run);
         if (starts && !is_canceled) take_turn(run);
         if (!starts && run == TAILQ_FIRST(&scheduler->queue)) take_claims(run, true);
@@ -260,18 +253,11 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
     scheduler->queue_due = false;
 }
 
-void kw_txn_queue_note_stall(const struct kw_txn_run *run) {
-    if (!has_recent_stall(run->scheduler)) run->scheduler->unresponsive_shards = 0;
-    run->scheduler->unresponsive_shards |= unresponsive_shards_of(run);
-    run->scheduler->stalled_us = kw_worker_now_us(run->scheduler->worker);
-    run->scheduler->stalled_shards = run->shards;
-}
-
 void kw_txn_queue_leave(struct kw_txn_run *run) {
     struct kw_worker *worker = run->scheduler->worker;
     /* With a short timeout, a run fails before it counts as stalled. Its successors must not each get a new timeout. */
-    if (run->load && !kw_txn_summary_of(run->txn)->ran && run->timing.elapsed_us > kw_request_timeout_us(worker) / 2)
-        kw_txn_queue_note_stall(run);
+    if (run->load && (run->is_slow || run->timing.elapsed_us > kw_request_timeout_us(worker) / 2))
+        run->scheduler->stalled_us = kw_txn_summary_of(run->txn)->ran ? 0 : kw_worker_now_us(worker);
     dequeue(run);
     bool frees_turn = drop_claims(run, false) || run->load > 0;
     run->scheduler->queue_due |= frees_turn && !TAILQ_EMPTY(&run->scheduler->queue);
@@ -282,4 +268,45 @@ void kw_txn_queue_leave(struct kw_txn_run *run) {
 void kw_txn_queue_leave_home(struct kw_txn_run *run) {
     if (run->spares_home) run->scheduler->queue_due |= drop_claims(run, true) && !TAILQ_EMPTY(&run->scheduler->queue);
     run->spares_home = false;
+}
+
+/* A run that waits for one shard or one holder must not hold back the clients that need neither. */
+static void check_stall(struct kw_txn_run *run, uint64_t unresponsive) {
+    struct kw_txn_scheduler *scheduler = run->scheduler;
+    const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
+    uint64_t now_us = kw_worker_now_us(scheduler->worker);
+    uint64_t since_us = summary->overtaken_us > run->start_us ? summary->overtaken_us : run->start_us;
+    if (!run->start_us || now_us - since_us < KW_UNRESPONSIVE_US) return;
+    if (run->batch.count > 1 && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
+    kw_txn_queue_leave_home(run);
+    if (now_us - since_us < STALL_US || !run->load) return;
+    if (!run->is_slow) scheduler->stalled_us = now_us;
+    run->is_slow = true;
+    (void)drop_claims(run, false);
+    scheduler->stalled_shards |= run->shards & unresponsive;
+    bool is_blocked = summary->blocked_us >= since_us + STALL_US && !(run->shards & unresponsive);
+    bool has_replied = !run->job.client && !run->batch.first;
+    if (is_blocked || has_replied || now_us - since_us >= kw_request_timeout_us(scheduler->worker))
+        kw_txn_queue_leave(run);
+}
+
+void kw_txn_queue_tick(struct kw_txn_scheduler *scheduler) {
+    uint64_t unresponsive = unresponsive_among(scheduler, UINT64_MAX);
+    scheduler->stalled_shards &= unresponsive;
+    struct kw_txn_run *first = LIST_FIRST(&scheduler->runs);
+    for (struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) check_stall(run, unresponsive);
+    bool is_overloaded = false;
+    for (struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) {
+        is_overloaded |= kw_worker_now_us(scheduler->worker) - kw_txn_summary_of(run->txn)->late_us < STALL_US / 2;
+        if (!run->load || run->load_class == load_class_of(run)) continue;
+        set_load(run, 0);
+        set_load(run, load_of(run));
+    }
+    /* As in TCP, the limit falls multiplicatively while runs miss their deadlines, and then rises additively. */
+    if (is_overloaded)
+        scheduler->throttle += (MAX_THROTTLE - scheduler->throttle) / 4;
+    else
+        scheduler->throttle -=
+            first && scheduler->throttle > RECOVERY_PER_TICK ? RECOVERY_PER_TICK : scheduler->throttle;
+    scheduler->queue_due |= !TAILQ_EMPTY(&scheduler->queue);
 }

@@ -137,6 +137,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_worker *worker = run->scheduler->worker;
     struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
     const struct kw_request write = {.slot = (int16_t)transfer->call->slot, .replicas = (uint8_t)run->replicas};
+    kw_txn_queue_note_slot(run, transfer->call->slot);
     if (!node || node->failed) {
         (void)kw_node_outage_explain(worker, node, transfer->call->slot, error);
         return false;

@@ -26,10 +26,7 @@
 #include "proxy/upstream/upstream.h"
 #include "proxy/upstream/watch_set.h"
 
-enum {
-    QUEUE_STALL_US = 1000 * 1000, /* after this, a run stops blocking its successors, whose shards may be healthy */
-    LONG_SCRIPT_US = 1000 * 1000, /* minimum age for SCRIPT KILL of a cross-slot script */
-};
+enum { LONG_SCRIPT_US = 1000 * 1000 }; /* minimum age for SCRIPT KILL of a cross-slot script */
 
 struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
@@ -458,24 +455,11 @@ void kw_txn_scheduler_abandon(struct kw_worker *worker) {
     kw_worker_wake(worker);
 }
 
-/* A run that waits for one shard or one holder must not hold back the clients that need neither. */
-static void check_stall(struct kw_txn_run *run) {
-    uint64_t now_us = kw_worker_now_us(run->scheduler->worker);
-    uint64_t overtaken_us = kw_txn_summary_of(run->txn)->overtaken_us;
-    uint64_t age_us = now_us - (overtaken_us > run->start_us ? overtaken_us : run->start_us);
-    if (!run->start_us || age_us < KW_UNRESPONSIVE_US) return;
-    if (run->batch.count > 1 && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
-    kw_txn_queue_leave_home(run);
-    if (age_us < QUEUE_STALL_US || !run->load) return;
-    kw_txn_queue_note_stall(run);
-    kw_txn_queue_leave(run);
-}
-
 void kw_txn_scheduler_tick(struct kw_worker *worker) {
     bool sweeps = worker->index == 0 && worker->server->meta_sync && !worker->draining && !worker->stopping;
     if (sweeps) kw_txn_recovery_sweep(kw_txn_scheduler_of(worker));
     if (!worker->txn) return;
-    for (struct kw_txn_run *run = LIST_FIRST(&worker->txn->runs); run; run = LIST_NEXT(run, entry)) check_stall(run);
+    kw_txn_queue_tick(worker->txn);
     check_long_scripts(worker);
     kw_txn_waits_tick(worker->txn);
     if (kw_txn_scheduler_has_work(worker)) kw_worker_wake(worker);

@@ -77,6 +77,7 @@ struct kw_txn_run {
     unsigned load_class;  /* and its index there */
     uint64_t shards;      /* a bit for each shard that it uses, modulo 64 */
     bool is_queued;       /* it has not started */
+    bool is_slow;         /* so it has lost its claims */
     bool spares_home;     /* it is expected not to lock the keys on its home shard */
 };
 
@@ -117,9 +118,9 @@ struct kw_txn_scheduler {
     TAILQ_HEAD(, kw_txn_run) queue; /* the runs that wait for keys, oldest first */
     struct kw_table claims;         /* owned; by the hash of a key */
     size_t load[KW_LOAD_CLASSES];   /* of the runs whose turn it is */
-    uint64_t stalled_us;            /* when a run last had to give up its turn */
-    uint64_t stalled_shards;        /* those of that run */
-    uint64_t unresponsive_shards;   /* those that have caused the latest series of stalls */
+    size_t throttle;                /* lowers the limit on the load per shard */
+    uint64_t stalled_us;            /* when a run last held up the queue; 0 if a slow run has succeeded since */
+    uint64_t stalled_shards;        /* those that have stalled a run, and are still unresponsive */
     bool queue_due;                 /* one of them may be able to start */
 
     /* group_commit.c */
@@ -169,8 +170,10 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler);
 /* Lets later runs use the run's keys, or only those that it does not lock. */
 void kw_txn_queue_leave(struct kw_txn_run *run);
 void kw_txn_queue_leave_home(struct kw_txn_run *run);
-/* Records that the run has held up the queue. The runs that are queued now do not get a new timeout. */
-void kw_txn_queue_note_stall(const struct kw_txn_run *run);
+/* Records that the run depends on the slot's current owner. */
+void kw_txn_queue_note_slot(struct kw_txn_run *run, unsigned slot);
+/* Keeps stalled runs from holding up the queue. */
+void kw_txn_queue_tick(struct kw_txn_scheduler *scheduler);
 
 /* group_commit.c: returns true if the transaction can be added to scheduler->pipelined, and does that. */
 bool kw_txn_batch_has_room(const struct kw_txn_scheduler *scheduler, const struct kw_queued_txn *queued);

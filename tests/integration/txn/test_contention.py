@@ -225,6 +225,17 @@ class Overload(ContentionTest):
         self.assertLess(elapsed, 7, "each transaction has waited for another stall")
 
     @pytest.mark.core
+    def test_a_slow_shard_gets_no_more_transactions(self):
+        self.freeze(self.home)
+        stalled = [send(self.client(), self.write(3000, HOME)) for _ in range(4)]
+        wait_until(lambda: has_locks(self.home), what="the first locks")
+        self.assertIsNone(self.c("BLPOP", self.user(OTHER), 2.5))  # long enough for two stalls
+        slots = self.home("KEYS", "keyway:{*}locks")
+        self.thaw(self.home)
+        self.assertEqual([reply() for reply in stalled], [[0, 0]] * len(stalled))
+        self.assertEqual(len(slots), 1)
+
+    @pytest.mark.core
     def test_a_queue_does_not_multiply_a_short_timeout(self):
         clients = [self.coordinator_client(**{"request-timeout": 500}) for _ in range(30)]
         held = self.hold_after_commit(self.transfers["MULTI"])
