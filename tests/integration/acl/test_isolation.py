@@ -42,6 +42,16 @@ class Unauthenticated(harness.ProxyTest):
         self.assertNotIn("addr=?", repr(admin("ACL", "LOG")))
         self.assertNotIn("client ?", self.protected.log())
 
+    @pytest.mark.core
+    def test_delayed_logins_do_not_outlive_their_connection(self):
+        """They would count toward maxclients for half an hour."""
+        client, admin = self.connect(), self.connect()
+        admin.ok("AUTH", "secret")
+        client.send(b"AUTH wrong\r\n" * 1000)
+        self.assertError(client.read(), "WRONGPASS")
+        client.reset()
+        wait_until(lambda: admin("CLIENT", "LIST").count(b"\n") == 1, 10, "the connection to close")
+
     def test_pipeline_starting_with_auth_is_not_limited(self):
         client, count = self.connect(), 300000
         client.send(harness.encode("AUTH", "secret") + harness.encode("ECHO", "x" * 50) * count + harness.encode("RESET"))
