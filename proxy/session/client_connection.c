@@ -193,6 +193,8 @@ static void on_half_close(struct kw_session *session) {
 /* As in Redis, the commands that were received still run. Each later write fails too, which discards their replies. */
 static void on_broken(struct kw_session *session) {
     bool has_unsent = session->pipeline.parked > 0 || kw_intake_waiting(session);
+    /* A write may have to be resent. On a borrowed link, it may instead be suspended forever. */
+    has_unsent |= session->pipeline.writes > 0 && !session->pipeline.borrows;
     bool is_blocked = session->throttled || kw_flow_is_blocked(session);
     if (has_unsent && !is_blocked && !session->pipeline.leaving && !kw_delivery_pending(session)) {
         kw_outq_clear(&session->pipeline.out, session->worker->pool);

@@ -111,9 +111,11 @@ class Suspension(ModuleTest):
         self.assertEqual(list(client.read()), [b"invalidate", [b"k"]])
 
     def test_a_disconnected_client_delays_nobody(self):
-        client = self.connect(self.proxy)
-        self.suspend(client, self.node, ("SAMPLE.READ", "k"))
-        client.reset()
+        clients = [self.connect(self.proxy) for _ in range(2)]
+        for client, command in zip(clients, ("SAMPLE.READ", "SAMPLE.WRITE")):
+            self.suspend(client, self.node, (command, "k"))
+        for client in clients:
+            client.reset()
         other = self.connect(self.proxy)
         self.wait_only_client(other)
         self.assertEqual(other.pipeline([("SAMPLE.NOW", "k"), ("GET", "k")]), [OK, None])

@@ -105,6 +105,23 @@ class LockTest(harness.ProxyTest):
 
 @pytest.mark.core
 class Retries(LockTest):
+    def test_write_that_is_rejected_after_a_disconnect_still_runs(self):
+        client = self.client()
+        number = client("CLIENT", "ID")
+        client.ok("SET", self.a, 1)
+        self.lock(self.a)
+        self.node.freeze()
+        self.addCleanup(self.node.thaw)
+        client.cmd("INCR", self.a)
+        wait_until(lambda: b"cmd=incr" in self.c("CLIENT", "LIST", "ID", number), what="the proxy to send the write")
+        client.reset()
+        wait_until(lambda: b"flags=N" not in self.c("CLIENT", "LIST", "ID", number), what="the proxy to see the reset")
+        self.node.thaw()
+        self.await_retries()
+        self.unlock(self.a)
+        wait_until(lambda: not self.c("CLIENT", "LIST", "ID", number), what="the connection to close")
+        self.assertEqual(self.c("GET", self.a), b"2")
+
     def test_commands_wait_for_the_lock(self):
         far = self.cluster.key(1, "far")
         read = "return redis.call('GET', KEYS[1])"
