@@ -66,7 +66,7 @@ void kw_long_scripts_check_link(struct kw_link *link, uint64_t now_us) {
     bool held = req && now_us - req->sent_us > (threshold_us < HELD_US ? threshold_us : HELD_US);
     if (held != link->held) link->worker->routes.seq++;
     link->held = held;
-    if (req) kill_if_too_long(link, req, now_us);
+    if (req && !link->paused) kill_if_too_long(link, req, now_us); /* a paused link may have an unread reply */
 }
 
 /* ---- The flags */

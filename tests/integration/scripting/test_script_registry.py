@@ -3,6 +3,7 @@ shard. The tests use two proxies that share only the metadata service, and one p
 """
 
 import hashlib
+import select
 import time
 
 import pytest
@@ -214,6 +215,21 @@ class Registry(TwoProxies):
         wait_until(lambda: node.calls("script|kill") > kills, what="a kill that finds no script")
         node("CLIENT", "UNPAUSE")
         self.assertIn("SCRIPT KILL", client.read().text)
+
+    @pytest.mark.core
+    def test_slow_reader_does_not_cause_kills(self):
+        """Its script has finished, so a kill could only stop the script of another client."""
+        client, admin, node = self.client(), self.client(), self.cluster.primary_of(0)
+        key = self.cluster.key(0, "large")
+        client.ok("SETRANGE", key, 40 << 20, "x")
+        self.addCleanup(node, "DEL", key)
+        client.cmd("EVAL", "return redis.call('GET', KEYS[1])", 1, key)
+        self.assertTrue(select.select([client.sock], [], [], 30)[0])
+        kills, start = node.calls("script|kill"), time.monotonic()
+        admin.ok("CONFIG", "SET", "script-kill-after", 400)
+        self.addCleanup(admin, "CONFIG", "SET", "script-kill-after", 0)
+        wait_until(lambda: time.monotonic() > start + 2, what="the limit to pass several times")
+        self.assertEqual(node.calls("script|kill"), kills)
 
     @pytest.mark.core
     def test_functions_exist_on_every_shard(self):
