@@ -602,6 +602,28 @@ class Commands(ModuleTest):
         self.c.ok("EVAL", script, 0, *tags)
         self.assertEqual(len(self.c("KW.SLOTS", 0)), 1000)
 
+    def test_purge_finds_inherited_locks(self):
+        """A lock that no step of this process has set can hide behind another holder, but not in the requested slot."""
+        keys = own, inherited, seen, hidden = [self.cluster.key(0, "purged", n) for n in range(40, 44)]
+
+        def step(name, owner=module_steps.OWNER, **fields):
+            words = module_steps.request(name, **fields)
+            self.assertEqual(module_steps.run(self.c, [name, owner, *words[2:]]), [b"OK"])
+
+        def locked(names):
+            return [key for key in names if self.c("EVAL", module_steps.ENTER_AND_CALL, 0, "HEXISTS", harness.lock_hash(key), key)]
+
+        wait_until(lambda: self.enter() == b"OK")
+        step("lock", keys=[own])
+        for key in (inherited, seen, hidden):
+            self.c.ok("EVAL", module_steps.ENTER_AND_CALL, 0, "HSET", harness.lock_hash(key), key, module_steps.OWNER)
+        foreign = [key + "foreign" for key in (own, seen, hidden)]
+        step("lock", "other", keys=foreign)
+        step("purge", slots=[slot_of(seen)])
+        self.assertEqual(locked([own, inherited, seen]), [])
+        step("purge")  # as keyway-cli sends it
+        self.assertEqual(locked(keys + foreign), foreign)
+
     def test_suspending_an_expiration_is_invisible(self):
         self.configure("notify-keyspace-events", "KA")
         self.c.ok("SET", self.a, 1, "EX", 50)
