@@ -118,12 +118,10 @@ local function find_undecided_slots()
   return primary and not is_decided and window or ''
 end
 
--- A slow script yields, and the node then replies on the cluster bus. Valkey would claim the slots that its promotion has
--- taken before this script drops them, and their owner would delete its keys.
+-- A slow script yields, and the node then uses the cluster bus. It could relearn slots that this script has dropped, or
+-- claim those that Valkey's promotion has taken. Their owner would then delete its keys.
 local function allow_yield(is_allowed)
-  if redis.SERVER_NAME == 'valkey' then
-    redis.pcall('KW.HANDOVER', is_allowed and 'YIELD' or 'NOYIELD') -- the node may lack the module
-  end
+  redis.pcall('KW.HANDOVER', is_allowed and 'YIELD' or 'NOYIELD') -- needs the module and release 7.2 or later
 end
 
 allow_yield(false)
