@@ -327,6 +327,8 @@ void kw_handover_tick(bool is_timer) {
     } else if (state.stage == ABORTING && !is_valkey) {
         state.stage = IDLE;
         kw_atomic_cancel_job(); /* it would wait for the dropped message until 'repl-timeout' */
+    } else if (state.stage == ABORTING && is_timer) {
+        kw_atomic_cancel_import();
     } else if (state.stage == HOLDING && state.offset >= 0 && kw_info_replicas_have(state.offset, state.replicas)) {
         state.stage = PREPARED;
         send_message(MESSAGE_PREPARED, &state.message);

@@ -430,7 +430,9 @@ static bool may_revoke(const struct kw_migration *mig) {
 
 static bool on_target_canceled(struct kw_migration *mig, const redisReply *reply) {
     bool ok = read_report(mig, reply);
-    if (ok && !mig->atomic_state.window.target.owns)
+    const struct kw_atomic_report *target = &mig->atomic_state.window.target;
+    bool is_deferred = target->state == KW_JOB_RUNNING && kw_migration_is_valkey(mig, &mig->to); /* POLL repeats it */
+    if (ok && !target->owns && !is_deferred)
         send_action(mig, &mig->from, may_revoke(mig) ? "revoke" : "cancel", on_source_canceled);
     return ok;
 }

@@ -115,6 +115,7 @@ void kw_atomic_cancel_job(void) {
 }
 
 void kw_atomic_cancel_import(void) {
+    if (rm.AvoidReplicaTraffic()) return;
     (void)kw_call_succeeded(rm.Call(kw_context, "CLIENT", "ccc", "KILL", "FLAGS", "i"), NULL);
 }
 

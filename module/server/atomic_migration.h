@@ -35,7 +35,10 @@ bool kw_atomic_gate_pause(rm_command *command, bool allows_pause);
 void kw_atomic_void_last_message(rm_command *command);
 
 void kw_atomic_cancel_job(void);
-/* Makes a Valkey target's job fail by closing its connection. It would wait for a lost source until 'repl-timeout'. */
+/*
+ * Makes a Valkey target's job fail by closing its connection. It would wait for a lost source until 'repl-timeout'.
+ * Does nothing while the node must not replicate, so repeat it until the job has ended.
+ */
 void kw_atomic_cancel_import(void);
 /* Holds back the takeover of a Valkey target, or stops doing so. Returns false on failure. */
 bool kw_atomic_prevent_takeover(bool on);
