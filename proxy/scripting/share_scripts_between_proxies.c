@@ -32,7 +32,8 @@
 #include "proxy/upstream/upstream.h"
 
 enum {
-    FETCH_MS = 500,
+    FETCH_MS = 3000, /* outlasts an election or a stall of the leader */
+    FETCH_IN_OUTAGE_MS = 500,
     STORE_MS = 1000,
     FLUSH_MS = 3000,
     REPORT_MS = 5000,
@@ -74,6 +75,7 @@ struct kw_script_registry {
     uint64_t report_us;              /* when to report the scripts in use next */
     uint64_t functions_us;           /* when the list of functions was requested */
     uint64_t functions_pause;        /* current_pause() at that time */
+    bool is_in_outage;               /* the last fetch has failed */
 };
 
 static struct kw_scripts *scripts_of(const struct kw_worker *worker) {
@@ -197,6 +199,7 @@ static bool on_fetched(void *ctx, const char *reply, size_t len) {
     struct kw_scripts *scripts = scripts_of(worker);
     struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
     struct kw_arg text = kw_resp_take_string(&reader);
+    worker->scripts.registry->is_in_outage = reply[0] == '-';
     if (!reader.failed && query->generation == kw_scripts_generation(scripts)) {
         char sha1[KW_SHA1_HEX + 1];
         kw_scripts_add(scripts, text.data, text.len, sha1);
@@ -213,7 +216,8 @@ static bool on_fetched(void *ctx, const char *reply, size_t len) {
 static struct kw_script_query *fetch(struct kw_worker *worker, const char *sha1) {
     const struct kw_arg argv[] = {{"KEYWAY", 6}, {"SCRIPTS", 7}, {"GET", 3}, {sha1, KW_SHA1_HEX}};
     struct kw_script_query *same = find_query(worker, QUERY_FETCH, sha1);
-    return same ? same : send_query(worker, QUERY_FETCH, sha1, argv, KW_ARRAY_LEN(argv), FETCH_MS, on_fetched);
+    unsigned timeout_ms = worker->scripts.registry->is_in_outage ? FETCH_IN_OUTAGE_MS : FETCH_MS;
+    return same ? same : send_query(worker, QUERY_FETCH, sha1, argv, KW_ARRAY_LEN(argv), timeout_ms, on_fetched);
 }
 
 /* ---- listing function libraries */

@@ -1,6 +1,7 @@
 """Commands that need only one healthy shard do not wait for a shard that is frozen or down."""
 
 import hashlib
+import time
 
 import pytest
 
@@ -60,6 +61,19 @@ class ShardOutage(harness.ProxyTest):
 
     def test_script_loads_while_a_shard_is_down(self):
         self.check_scripts(harness.Server.kill, harness.Server.restart)
+
+    @pytest.mark.core
+    def test_script_is_found_while_the_leader_stalls(self):
+        first, second, leader = self.connect(), self.connect(), self.meta.leader()
+        digest = first.ok("SCRIPT", "LOAD", "return 'found'")
+        self.cluster.primary_of(0)("SCRIPT", "FLUSH")
+        leader.stop()
+        try:
+            second.cmd("EVALSHA", digest, 1, self.cluster.key(0))
+            time.sleep(0.8)  # the length of the stall
+        finally:
+            leader.cont()
+        self.assertEqual(second.read(), b"found")
 
     def test_first_command_finds_a_responsive_shard(self):
         self.client().ok("FUNCTION", "LOAD", "REPLACE", LIBRARY)
