@@ -10,7 +10,7 @@ import pytest
 import harness
 from delay_relay import DelayRelay
 from harness import wait_until
-from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, TRANSFER, FaultTest, has_locks, has_record, multi, send
+from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, TRANSFER, FaultTest, blocked_clients, has_locks, has_record, multi, send
 
 LIMITER = """
 local counts = {}
@@ -192,8 +192,10 @@ class Overload(ContentionTest):
         stalled = [send(self.client(), transactions[0])]
         wait_until(lambda: has_locks(self.home), what="the first locks")
         stalled += [send(self.client(), commands) for commands in transactions[1:]]
+        wait_until(lambda: self.c("CLIENT", "LIST").count(b"cmd=exec") >= len(stalled), what="the proxy to read all transactions")
         self.assertEqual(self.client().pipeline(last)[-1], [0, 0])
-        self.assertTrue(1 <= time.monotonic() - began < 15, "it waits for one stall, and not for one per transaction")
+        self.assertGreaterEqual(time.monotonic() - began, 1, "it has not waited for its turn")
+        self.assertLess(time.monotonic() - began, 15, "it has waited for one stall per transaction")
         self.thaw(self.home)
         self.assertEqual([reply() for reply in stalled], [[0, 0]] * len(stalled))
 
@@ -215,7 +217,7 @@ class Overload(ContentionTest):
         client = self.coordinator_client()
         self.freeze(self.home)
         stalled = [send(self.coordinator_client(), self.write(3000, HOME)) for _ in range(12)]
-        wait_until(lambda: has_locks(self.home), what="the first locks")
+        wait_until(lambda: blocked_clients(self.home), what="the first step to wait")  # the other proxy may purge its locks
         began = time.monotonic()
         for _ in range(10):
             self.assertEqual(client.pipeline(self.write(100, OTHER))[-1], [0, 0])
