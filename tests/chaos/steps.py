@@ -181,7 +181,7 @@ class Run(moves.Run):
     def replace(self, node, roles):
         with roles.leader.raw() as leader:
             yield
-            if self.DURABLE:
+            if self.DURABLE and not self.ATOMIC:  # gdb may have halted the target of an atomic migration
                 roles.target("CLIENT", "PAUSE", 200, "WRITE")  # otherwise, the next steps would overtake the failover
             leader.cmd("KEYWAY", "FAILOVER", node.addr)
             yield
