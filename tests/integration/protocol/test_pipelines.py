@@ -39,7 +39,8 @@ class WriteThenRead(Base):
         if first:
             c.send(first)
             c.read()
-        c.send(data)
+        for at in range(0, len(data), 1 << 16):  # the timeout then applies to a stall, and not to the whole pipeline
+            c.send(data[at : at + (1 << 16)])
         got = bytearray()
         while len(got) < len(replies):
             chunk = c.sock.recv(1 << 20)
