@@ -229,6 +229,29 @@ static bool join(const struct addition *add) {
     return introduce_to_all(add, false) && introduce_to_all(add, true);
 }
 
+/*
+ * Raises the epoch of a primary without slots above the new node's. That node's last heartbeat as a primary can arrive
+ * late. With a higher epoch, Valkey would take it for a failover, and the two nodes would replicate from each other.
+ */
+static bool outrank_new_node(struct addition *add) {
+    if (kw_redis_map_int(add->primary, "slots", 0) > 0) return true;
+    struct kw_cli_redis_node primary;
+    if (!open_node(&primary, primary_address(add), &add->options->login)) return false;
+    bool outranks = false;
+    do {
+        if (kw_cli_redis_node_text(&primary, "CLUSTER BUMPEPOCH") == NULL) break;
+        const char *theirs = kw_cli_redis_node_text(&primary, "CLUSTER INFO");
+        const char *ours = kw_cli_redis_node_text(&add->node, "CLUSTER INFO");
+        if (theirs == NULL || ours == NULL) break;
+        /* Until the new node has seen the primary's epoch, it may still raise its own to resolve a collision. */
+        long long epoch = kw_redis_info_number(theirs, "cluster_my_epoch");
+        outranks = kw_redis_info_number(ours, "cluster_my_epoch") < epoch &&
+                   kw_redis_info_number(ours, "cluster_current_epoch") >= epoch;
+    } while (!outranks && kw_cli_node_wait(add->deadline_ms, add->node.name, "to discover its primary"));
+    kw_cli_redis_node_close(&primary);
+    return outranks;
+}
+
 /* Retries CLUSTER REPLICATE, which fails until the new node knows its primary. */
 static bool start_replication(const struct addition *add) {
     KW_ASSERT(add->primary != NULL && !add->has_role);
@@ -307,9 +330,9 @@ static bool add_primary(struct addition *add, struct kw_cli_meta_link *link) {
 
 static bool add_replica(struct addition *add, struct kw_cli_meta_link *link) {
     kw_report_progress("Adding node %s as a replica of %s...", add->node.name, primary_address(add));
-    if (!join(add) || (!add->has_role && !start_replication(add)) || !wait_for_sync(add) ||
-        !wait_until_listed(add, link))
-        return false;
+    if (!join(add)) return false;
+    if (!add->has_role && (!outrank_new_node(add) || !start_replication(add))) return false;
+    if (!wait_for_sync(add) || !wait_until_listed(add, link)) return false;
     bool in_sync = kw_cli_cluster_wait_in_sync(link, add->id);
     kw_report_progress("Node %s is now a replica of %s%s.", add->node.name, primary_address(add),
                        in_sync ? " and is in sync" : "");

@@ -1,6 +1,7 @@
 """The primary of a new shard fails while it receives its first keys. It owns no slots yet, but has the only copies."""
 
 import os
+import re
 import socket
 import subprocess
 import unittest
@@ -24,6 +25,34 @@ def next_bus_message(node):
             return header + bus.recv(int.from_bytes(header[4:], "big") - len(header), socket.MSG_WAITALL)
 
 
+def add_empty_shard(service, primary, replicas):
+    options = [arg for node in replicas for arg in ("--replica", node.addr)]
+    command = ["shard", "add", primary.addr, *options, "--empty", "--meta", service.addr]
+    subprocess.run([harness.bin_path("keyway-cli"), *command], env={**os.environ, "KEYWAY_META_SECRET": SECRET}, check=True)
+
+
+class Joining(unittest.TestCase):
+    @pytest.mark.core
+    def test_a_late_heartbeat_of_its_replica_does_not_demote_it(self):
+        """Two nodes share two connections, so a heartbeat from before CLUSTER REPLICATE can arrive after a newer one."""
+        cluster = harness.Cluster(1)
+        self.addCleanup(cluster.stop)
+        meta = MetaCluster(1)
+        self.addCleanup(meta.close)
+        meta.attach(cluster)
+        primary, replica = nodes = [harness.Server(config=cluster.nodes[0].config, cluster=True).start() for _ in range(2)]
+        cluster.nodes += nodes
+        replica("CLUSTER", "SET-CONFIG-EPOCH", 100)  # as if it had resolved an epoch collision
+        heartbeat = next_bus_message(replica)
+        replica("CLUSTER", "RESET", "SOFT")
+        add_empty_shard(meta.leader(), primary, [replica])
+        with socket.create_connection((harness.HOST, primary.bus_port), 30) as bus:
+            bus.sendall(heartbeat)
+            bus.recv(1)
+        self.assertEqual(primary("ROLE")[0], b"master")  # only Valkey would step down
+        self.assertGreater(int(re.search(rb"cluster_my_epoch:(\d+)", primary("CLUSTER", "INFO"))[1]), 100)
+
+
 class Base(unittest.TestCase):
     SERVER = None
     CONFIG = {}
@@ -38,6 +67,7 @@ class Base(unittest.TestCase):
         for node in nodes:
             node.id = node("CLUSTER", "MYID").decode()
         wait_until(self.cluster.all_met, 30, "the nodes to meet")
+        self.primary("CLUSTER", "BUMPEPOCH")  # as `shard add` does
         for node in self.replicas:
             node("CLUSTER", "REPLICATE", self.primary.id)
         forbid_atomic_migration(self.cluster)
@@ -84,9 +114,7 @@ class EmptyRestart(Base):
         self.primary.restart()
         self.finish()
         self.wait_members(2)
-        replicas = [arg for node in self.replicas for arg in ("--replica", node.addr)]
-        repeat = ["shard", "add", self.primary.addr, *replicas, "--empty", "--meta", self.service.addr]
-        subprocess.run([harness.bin_path("keyway-cli"), *repeat], env={**os.environ, "KEYWAY_META_SECRET": SECRET}, check=True)
+        add_empty_shard(self.service, self.primary, self.replicas)
 
 
 class NewShard(Base):
