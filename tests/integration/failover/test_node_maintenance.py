@@ -3,6 +3,7 @@
 
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
 
 import harness
 from cli_harness import DEGRADED, FAILED, CliTest
@@ -72,13 +73,16 @@ class MaintenanceTest(CliTest):
         wait_until(lambda: client("SET", "ready", 1) == b"OK", 30, "the proxy to serve")
         return client
 
-    def deny(self, node, command):
-        node("ACL", "SETUSER", node.user, "-" + command)
+    def deny(self, node, command, *exceptions):
+        node("ACL", "SETUSER", node.user, "-" + command, *exceptions)
         self.addCleanup(node, "ACL", "SETUSER", node.user, "+@all")
 
     def warning(self, *texts):
         warnings = pairs(self.meta.leader().keyway("STATUS"))["warnings"]
         return next((warning for warning in map(bytes.decode, warnings) if all(text in warning for text in texts)), None)
+
+    def is_reported(self, text):
+        return any(text.encode() in problem for problem in pairs(self.meta.leader().keyway("STATUS"))["problems"])
 
     def findings(self):
         return {finding["code"]: finding["text"] for finding in json.loads(self.cli("doctor", "--json").stdout)["findings"]}
@@ -258,11 +262,18 @@ class Attached(MaintenanceTest):
         wait_until(lambda: not self.warning("rejects a stored setting"), 30, "the warning to clear")
 
     def test_a_primary_that_rejects_scripts_is_reported_and_fails_a_reshard(self):
-        self.deny(self.primary, "eval")
+        """Until the reshard has started, the node allows the one script that the access check asks about."""
+        self.addCleanup(wait_until, lambda: not self.is_reported("denies EVAL"), 30, "the problem to clear")
+        self.deny(self.primary, "eval", "+eval|script")
         self.addCleanup(self.cli, "ops", "cancel")
         error = "node %s rejected a step (NOPERM" % self.primary.addr
-        result = self.cli("reshard", "--from", self.primary.addr, "--to", self.cluster.primary_of(1).addr, "--slots", 2, "--yes")
-        self.assertExit(result, FAILED, "has made no progress", error)
+        reshard = ("reshard", "--from", self.primary.addr, "--to", self.cluster.primary_of(1).addr, "--slots", 2, "--yes")
+        running = self.enterContext(ThreadPoolExecutor()).submit(self.cli, *reshard)
+        wait_until(lambda: running.done() or self.meta.leader().keyway("OPS"), 30, "the reshard to start")
+        self.deny(self.primary, "eval")
+        self.assertExit(running.result(), FAILED, "has made no progress", error)
+        wait_until(lambda: self.is_reported("denies EVAL"), 30, "the access check")
+        self.assertExit(self.cli(*reshard), FAILED, "denies EVAL, so slot migration is disabled")
         self.assertSuccess(self.cli("ops"), error)
         self.assertTrue(self.warning("migration is stalled", error))
         self.assertIn(error, self.meta.leader().log())
@@ -276,13 +287,9 @@ class Attached(MaintenanceTest):
 
     def test_a_rejected_failover_step_reaches_the_operator(self):
         """Without EVAL_RO, the access check cannot see that CLIENT PAUSE is denied, so the failover is not rejected early."""
-
-        def is_reported():
-            return any(b"denies EVAL_RO" in problem for problem in pairs(self.meta.leader().keyway("STATUS"))["problems"])
-
-        self.addCleanup(wait_until, lambda: not is_reported(), 30, "the problem to clear")
+        self.addCleanup(wait_until, lambda: not self.is_reported("denies EVAL_RO"), 30, "the problem to clear")
         self.deny(self.primary, "eval_ro")
-        wait_until(is_reported, 30, "the access check")
+        wait_until(lambda: self.is_reported("denies EVAL_RO"), 30, "the access check")
         self.deny(self.primary, "client|pause")
         wait_until(lambda: self.replica.info("replication")["master_link_status"] == "up", 30, "the replica to sync")
         self.assertExit(self.cli("failover", self.primary.addr), FAILED, "%s rejected a step (NOPERM" % self.primary.addr)
