@@ -248,7 +248,12 @@ static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
 
 /* ---- server events */
 
-/* A promoted server broadcasts its claim after this event, so the order is ahead of it on each link. */
+/*
+ * A promoted server broadcasts its claim after this event, so the order is ahead of it on each link.
+ *
+ * A script can outlast the lease, and must still finish, because the leader would restore the node with half of its
+ * writes. The takeover renews no lease. If the node has really been replaced, its successor's order stops it.
+ */
 void kw_lease_on_role_change(void) {
     role_changed = true;
     is_linked = false;
@@ -256,7 +261,9 @@ void kw_lease_on_role_change(void) {
     bool was_demoted = rule.demoted;
     uint64_t now = refresh();
     kw_order_announce(&rule);
-    if (rule.demoted && !was_demoted && kw_rule_status_at(&rule, now) == KW_RULE_HELD) kw_order_on_demotion(&rule);
+    bool is_serving = kw_rule_status_at(&rule, now) == KW_RULE_HELD || (kw_server_is_in_script() && !kw_fenced);
+    if (rule.demoted && !was_demoted && is_serving) kw_order_on_demotion(&rule);
+    if (kw_rule_leads(&rule) && !rule.demoted) kw_settled_slots_update_soon();
 }
 
 void kw_lease_on_primary_link(bool is_up) {

@@ -20,7 +20,7 @@ void kw_order_set_peers(const kw_node_id *ids, unsigned count);
 void kw_order_on_report(const kw_node_id *sender);
 /* Sends the term to the peers that have not reported, if the node is their primary. */
 void kw_order_announce(const kw_lease_rule *rule);
-/* Call it from the server's role event, if gossip has demoted a primary that holds its lease. Keeps `rule`. */
+/* Call it from the server's role event, if gossip has demoted a primary that is serving. Keeps `rule`. */
 void kw_order_on_demotion(const kw_lease_rule *rule);
 /* Runs the takeover that is due, without waiting for the event loop. Never call it during a command of a replica. */
 void kw_order_take_over_again(void);

@@ -24,6 +24,7 @@
 #include "module/server/cluster_bus.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
+#include "module/server/stable_slots.h"
 
 enum { DROP_AFTER_MS = 3000, RECHECK_MS = 1000 };
 
@@ -160,6 +161,7 @@ void kw_fence_lift(bool replica) {
     bool dropped = !kw_slots_are_empty(&kw_lease_file->dropped);
     if (dropped && !replica && !restore_slots()) return; /* repeated in the next iteration of the event loop */
     if (dropped) kw_lease_file_clear_dropped();
+    if (dropped && !replica) kw_settled_slots_update_soon();
     ceded = (kw_slot_set){0};
     counts.restores += dropped && !replica;
     if (kw_fenced && !replica) rm.Log(kw_context, "notice", "This primary serves its slots again.");

@@ -33,10 +33,10 @@ void kw_stable_slots_forget(void) {
 }
 
 void kw_stable_slots_on_command(kw_text subcommand) {
-    static const char *const reads[] = {"countkeysinslot", "getkeysinslot", "info", "keyslot", "links", "myid",
-                                        "nodes",           "shards",        "slots"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(reads); i++)
-        if (kw_text_is(subcommand, reads[i])) return;
+    static const char *const harmless[] = {"bumpepoch", "countkeysinslot", "getkeysinslot", "info", "keyslot", "links",
+                                           "myid",      "nodes",           "shards",        "slots"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(harmless); i++)
+        if (kw_text_is(subcommand, harmless[i])) return;
     is_valid = is_settled = false;
     may_have_pending = true;
 }
@@ -70,6 +70,17 @@ void kw_settled_slots_update(void) {
         return;
     settled = table.own;
     is_settled = kw_slots_are_empty(&table.migrating) && kw_slots_are_empty(&table.importing);
+}
+
+static void on_wakeup(void *data KW_UNUSED) {
+    bool was_calling = kw_is_calling;
+    kw_is_calling = true;
+    kw_settled_slots_update();
+    kw_is_calling = was_calling;
+}
+
+void kw_settled_slots_update_soon(void) {
+    rm.EventLoopAddOneShot(on_wakeup, NULL);
 }
 
 void kw_stable_slots_tick(void) {

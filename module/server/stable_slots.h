@@ -27,3 +27,5 @@ void kw_stable_slots_tick(void);
 /* Returns all of this primary's slots, or NULL if some are migrating, or may have changed since the last update. */
 const kw_slot_set *kw_settled_slots(void);
 void kw_settled_slots_update(void);
+/* Schedules an update. Unlike a timer, it also runs if a long script starts first. */
+void kw_settled_slots_update_soon(void);

@@ -339,19 +339,41 @@ class Claims(Base):
         wait_until(lambda: is_owner(successor), 30, "the successor to outbid the claim")
         self.wait_settled(successor)
 
-    def test_a_claim_does_not_tear_a_script_of_the_successor(self):
-        successor, epoch = self.kill_primary(), self.next_epoch()
+    def claim_during_script(self, node, first=("PING",), lease=""):
+        """The script follows the command `first` at once. The claim arrives between its writes, once the lease has that status."""
+        epoch = self.next_epoch() + 10
+        # The server yields after a number of instructions, which the empty loops provide.
         script = """redis.call('INCR', KEYS[1])
-            repeat until tonumber(redis.call('CLUSTER', 'INFO'):match('current_epoch:(%d+)')) >= tonumber(ARGV[1])
+            repeat for _ = 1, 10000 do end until redis.call('INFO', 'keyway'):find('keyway_lease:' .. ARGV[2])
+            redis.log(redis.LOG_NOTICE, 'Waiting for a claim')
+            repeat for _ = 1, 10000 do end until redis.call('CLUSTER', 'INFO'):match('current_epoch:(%d+)') + 0 >= ARGV[1] + 0
             return redis.call('INCR', KEYS[1])"""
-        with successor.client() as direct:
-            # With the usual threshold, the lease would end before the node reads the bus.
-            direct.send(harness.encode("CONFIG", "SET", "busy-reply-threshold", 100) + harness.encode("EVAL", script, 1, self.key, epoch))
-            wait_until(lambda: "Slow script" in successor.log_tail(), 30, "the script to be busy")
-            stale_claims.deliver(self.heartbeat, [successor], epoch)
+        with node.client() as direct:
+            direct.send(harness.encode(*first) + harness.encode("EVAL", script, 1, self.key, epoch, lease))
+            wait_until(lambda: "Slow script" in node.log_tail(), 30, "the script to be busy")
+            (replica,) = set(self.shard) - {self.old, node}
+            if lease == "expired":
+                replica.freeze()
+            wait_until(lambda: "Waiting for a claim" in node.log_tail(), 30, "the status of the lease")
+            stale_claims.deliver(self.heartbeat, [node], epoch)
             self.count += 2
-            self.assertEqual((direct.read(), direct.read()), (b"OK", self.count))
-        self.wait_settled(successor)
+            self.assertNoErrors([direct.read()])
+            self.assertEqual(direct.read(), self.count)
+        replica.thaw()
+        self.wait_settled(node)
+
+    def test_a_claim_does_not_tear_a_script_of_the_successor(self):
+        self.claim_during_script(self.kill_primary())
+
+    @pytest.mark.core
+    def test_a_claim_does_not_tear_a_script_that_has_outlasted_the_lease(self):
+        self.claim_during_script(self.kill_primary(), lease="expired")
+
+    def test_a_claim_does_not_tear_a_script_right_after_a_new_epoch(self):
+        self.claim_during_script(self.kill_primary(), ("CLUSTER", "BUMPEPOCH"))
+
+    def test_a_claim_does_not_tear_a_script_right_after_a_promotion(self):
+        self.claim_during_script(self.demote_for_long(), ("CLUSTER", "FAILOVER", "TAKEOVER"))
 
     def lose_lease(self):
         successor = self.kill_primary()

@@ -105,11 +105,12 @@ static void take_over_again(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
 void lease_change_role(int nth) {
     struct node *node = &sim.nodes[nth];
     bool was_demoted = node->rule.demoted;
+    bool is_serving = !lease_is_missing(nth) || (!node->dropped && sim_pick(2)); /* a script can outlast the lease */
     kw_rule_change_role(&node->rule, !node->primary, node_clock_ms(nth));
     node->granted_tag = node->granted_epoch = 0;
     announce_order(nth);
     lease_enforce(nth);
-    if (node->rule.demoted && !was_demoted && !lease_is_missing(nth) && node->paused_ms <= sim.now_ms &&
+    if (node->rule.demoted && !was_demoted && is_serving && node->paused_ms <= sim.now_ms &&
         node->peers >> node->master & 1)
         sim_post(NODE(nth), sim_pick(3), take_over_again, nth, 0, 0);
 }
