@@ -346,6 +346,7 @@ void kw_handover_reset(void) {
 static bool read_permit(rm_string **argv) {
     uint64_t slot, ms, replicas, window_id;
     kw_text peer = kw_text_of(argv[1]);
+    if (!rm.CommandFilterGetClientId) return false; /* Redis 7.0 could not recognize the peer */
     if (!kw_string_to_number(argv[0], KW_SLOTS - 1, &slot) || peer.length != ID_LENGTH ||
         !kw_string_to_number(argv[2], MAX_PERMIT_MS, &ms) || !kw_string_to_number(argv[3], INT32_MAX, &replicas) ||
         !kw_string_to_number(argv[4], UINT32_MAX, &window_id))
@@ -401,7 +402,7 @@ void kw_handover_print_info(rm_info_context *info) {
 bool kw_handover_init(rm_context *context, int *options) {
     is_valkey = kw_atomic_init(context, on_job);
     if (is_valkey) *options |= RM_OPTION_VALKEY_MIGRATION;
-    if (!(rm.GetContextFlags(context) & RM_IS_CLUSTER) || !rm.CommandFilterGetClientId || !rm.BlockClient) return true;
+    if (!(rm.GetContextFlags(context) & RM_IS_CLUSTER) || !rm.BlockClient) return true;
     for (int type = MESSAGE_PREPARED; type <= MESSAGE_CONTINUE; type++)
         rm.RegisterClusterMessageReceiver(context, (uint8_t)type, on_message);
     return kw_script_access_register(context, "kw.handover", handover_command, "admin") &&

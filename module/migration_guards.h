@@ -5,10 +5,7 @@
 
 /* ---- The handover of an atomic migration */
 
-/*
- * Adds the module options that it needs. On a cluster node whose filter identifies clients, registers KW.HANDOVER and
- * KW.TAKEN. Returns false on failure.
- */
+/* Adds its module options. On a cluster node, registers KW.HANDOVER and KW.TAKEN. Returns false on failure. */
 bool kw_handover_init(rm_context *context, int *options);
 /* Inspects a command that is not ordinary, and returns true if it may have rewritten it. */
 bool kw_handover_filter(rm_command *command);

@@ -6,7 +6,7 @@ for line in ARGV[1]:gmatch('[^\n]+') do
     args[#args + 1] = arg
   end
   local known, allowed = pcall(redis.acl_check_cmd, unpack(args))
-  if not (known and allowed) then
+  if not (known and allowed) and (known or not line:find('^KW%.')) then -- a missing module has its own report
     denied[#denied + 1] = row
   end
   row = row + 1

@@ -121,7 +121,9 @@ end
 -- A slow script yields, and the node then uses the cluster bus. It could relearn slots that this script has dropped, or
 -- claim those that Valkey's promotion has taken. Their owner would then delete its keys.
 local function allow_yield(is_allowed)
-  redis.pcall('KW.HANDOVER', is_allowed and 'YIELD' or 'NOYIELD') -- needs the module and release 7.2 or later
+  if state:find('keyway_lease:') then -- only a forced failover promotes a node without the module
+    redis.call('KW.HANDOVER', is_allowed and 'YIELD' or 'NOYIELD')
+  end
 end
 
 allow_yield(false)

@@ -207,6 +207,30 @@ class DeniedCommands(HealthTest):
         self.wait_setting(replica, "yes")
         self.wait_status(HEALTHY)
 
+    @pytest.mark.core
+    def test_the_commands_of_the_promotion_script_are_checked(self):
+        self.start_meta()
+        _, replica = self.start_cluster()
+        replica("ACL", "SETUSER", replica.user, "-cluster|addslotsrange", "-cluster|delslotsrange", "-kw.handover")
+        self.assertSuccess(self.attach(), "denies CLUSTER ADDSLOTSRANGE, CLUSTER DELSLOTSRANGE, KW.HANDOVER")
+
+    @pytest.mark.core
+    def test_no_replica_is_promoted_by_a_script_that_could_yield(self):
+        """The node allows what the access check asks about, as if the command had been revoked after the last check."""
+        self.start_meta()
+        primary, replica = self.start_cluster()
+        self.attach_and_wait()
+        self.meta.wait_in_sync(replica)
+        replica("ACL", "SETUSER", replica.user, "-kw.handover", "+kw.handover|action")
+        primary.kill()
+        wait_until(lambda: "kw.handover" in repr(replica("ACL", "LOG")), what="an attempt to promote the replica")
+        self.assertFalse(is_primary(replica))
+        replica("CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 100000)
+        replica("ACL", "SETUSER", replica.user, "+@all")
+        wait_until(lambda: is_primary(replica), what="the promotion")
+        self.assertIn("b'busy-reply-threshold', b'86400000'", repr(replica("SLOWLOG", "GET", -1)))
+        self.assertEqual(setting(replica, "busy-reply-threshold"), "300")
+
     def test_a_new_leader_fails_over_after_config_was_revoked(self):
         """Redis Cluster's own failover is off and cannot be turned on again, so the shard must not be left to it."""
         self.start_meta(directives={"cluster-username": "meta"})
