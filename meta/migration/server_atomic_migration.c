@@ -341,15 +341,14 @@ void kw_atomic_check(struct kw_migration *mig) {
 static bool is_checkpoint_replicated(struct kw_migration *mig) {
     struct kw_atomic_window *window = &mig->atomic_state.window;
     const struct kw_map *map = kw_migration_map(mig);
-    const struct kw_probe *primary = kw_migration_probe(mig, &mig->to);
     int target = kw_map_find(map, mig->to.id);
-    bool all = primary != NULL;
+    bool all = target >= 0;
     window->replicas = 0;
-    for (unsigned i = 0; primary && i < map->node_count; i++) {
+    for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe(mig->options.failover, map->nodes[i].id);
         if (map->nodes[i].primary_index != target || map->nodes[i].primary || !probe) continue;
         if (probe->info_ms >= window->checkpoint_ms && strcmp(probe->info.link, "up") == 0 &&
-            strcmp(probe->info.replid, primary->info.replid) == 0 && probe->info.offset >= window->checkpoint) {
+            kw_failover_poll_position(mig->options.failover, probe->id, &window->checkpoint)) {
             window->replicas++;
         } else {
             all = all && probe->health != KW_HEALTH_UP && map->nodes[i].sync == KW_SYNC_OUT;
@@ -360,14 +359,16 @@ static bool is_checkpoint_replicated(struct kw_migration *mig) {
 }
 
 static void set_checkpoint(struct kw_atomic_window *window) {
-    window->checkpoint = window->target.offset;
+    memcpy(window->checkpoint.replid, window->target.replid, sizeof(window->checkpoint.replid));
+    window->checkpoint.offset = window->target.offset;
     window->checkpoint_ms = kw_clock_ms();
 }
 
 /* Returns true if the target's replicas have just been seen to keep up. Reports a stall if they do not. */
 static bool replicas_keep_up(struct kw_migration *mig) {
     struct kw_atomic_window *window = &mig->atomic_state.window;
-    if (!window->checkpoint_ms) set_checkpoint(window);
+    /* After a restart, the target counts from 0 under a new replication ID. */
+    if (strcmp(window->checkpoint.replid, window->target.replid) != 0) set_checkpoint(window);
     bool is_recent = kw_clock_ms() - window->checkpoint_ms < REPLICA_LAG_MAX_MS;
     bool replicated = is_checkpoint_replicated(mig);
     if (replicated) set_checkpoint(window);

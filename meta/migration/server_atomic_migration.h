@@ -38,10 +38,10 @@ struct kw_atomic_report {
 /* This leader's knowledge of the recorded window. Zeroed when the step changes. */
 struct kw_atomic_window {
     struct kw_atomic_report source, target;
-    bool started;           /* this leader has started a job */
-    long long checkpoint;   /* an offset of the target that its replicas must reach */
-    uint64_t checkpoint_ms; /* when it was set; 0 if there is none */
-    long long replicas;     /* how many have reached it */
+    bool started;                              /* this leader has started a job */
+    struct kw_replication_position checkpoint; /* what the target's replicas must reach */
+    uint64_t checkpoint_ms;                    /* when it was set; 0 if there is none */
+    long long replicas;                        /* how many have reached it */
     /* The source's history when it had given up the window, and an offset that includes the deletion of the keys. */
     struct kw_replication_position deletion;
     unsigned deleted_on; /* replicas that have acknowledged that offset, according to the source */

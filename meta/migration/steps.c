@@ -562,7 +562,7 @@ static bool on_touched(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_peer *peer = mig->replying;
     struct kw_node_info info;
     if (!kw_migration_check_reply(mig, reply) || !parse_info(&info, reply)) return false;
-    if (!peer->offset) peer->offset = info.offset;
+    if (!peer->offset || strcmp(peer->replid, info.replid) != 0) peer->offset = info.offset;
     memcpy(peer->replid, info.replid, sizeof(peer->replid));
     peer->replicas = info.replicas;
     return true;

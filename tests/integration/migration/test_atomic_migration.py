@@ -573,6 +573,20 @@ class Faults:
         wait_until(lambda: self.target("CLUSTER", "COUNTKEYSINSLOT", self.slot) == 0, 30, "the target to drop its copies")
         self.source("CLUSTER", "SETSLOT", self.slot, "STABLE")
 
+    def test_target_restarts_while_the_job_waits_for_its_replica(self):
+        """The replica will never reach the offset that the target had before."""
+        self.start()
+        replica = self.replica_of(self.target)
+        replica("CONFIG", "SET", "masterauth", "wrong")
+        replica("CLIENT", "KILL", "TYPE", "master")
+        self.c.ok("SET", self.cluster.key(1), "x" * 2**20)
+        self.begin()
+        wait_until(lambda: "no replica with the latest keys" in self.detail(), 60, "the migration to wait")
+        self.target.restart()
+        replica("CONFIG", "SET", "masterauth", replica.password or "")
+        self.finish()
+        self.assert_moved_atomically(self.target)
+
     def test_job_yields_to_a_stalled_replica_and_a_planned_failover(self):
         self.start()
         self.begin_and_stop_before_handover()
