@@ -15,12 +15,14 @@
 #include "proxy/upstream/upstream.h"
 
 enum { SWEEP_US = 200 * 1000, IDLE_SWEEP_US = 5 * 1000 * 1000, MAX_SAMPLED_SLOTS = 64 };
+enum { GRACE_FACTOR = 32, MAX_GRACE_MS = 5000 };
 
 struct sweep {
     struct kw_internal_call call;
     struct kw_txn_scheduler *scheduler;
     uint16_t slots[MAX_SAMPLED_SLOTS];
     size_t slot_count;
+    uint64_t start_us;
 };
 
 /* Returns the durability in the name that is part of a transaction's ID. */
@@ -30,9 +32,18 @@ static unsigned replicas_of_id(const struct kw_arg *id) {
     return replicas <= KW_DURABLE_MAX ? (unsigned)replicas : 0;
 }
 
-/* Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. */
-static void recover(struct kw_txn_scheduler *scheduler, const struct kw_arg *id, unsigned slot) {
+/*
+ * Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. A node that was slow for
+ * the sweep is slow for live coordinators too. Recovering all their transactions would make it slower still.
+ */
+static void recover(const struct sweep *sweep, const struct kw_arg *id, unsigned slot) {
     KW_ASSERT(slot < KW_SLOT_COUNT);
+    struct kw_txn_scheduler *scheduler = sweep->scheduler;
+    struct kw_txn_time time = kw_txn_now(scheduler->worker);
+    uint64_t grace_ms = GRACE_FACTOR * (time.now_us - sweep->start_us) / 1000;
+    /* An ID starts with its deadline. A future one wraps around, and is left to kw_txn_recover(). */
+    uint64_t overdue_ms = (uint64_t)time.wall_ms - kw_digits(id->data, id->data + id->len);
+    if (overdue_ms < grace_ms && overdue_ms < MAX_GRACE_MS) return;
     for (const struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) {
         if (kw_arg_is(id, kw_txn_id(run->txn))) return;
     }
@@ -40,7 +51,6 @@ static void recover(struct kw_txn_scheduler *scheduler, const struct kw_arg *id,
     /* A proxy that has no durable writes of its own would never send a durable step. */
     if (scheduler->worker->server->may_lock_known && !kw_durable_is_recorded(scheduler->worker, replicas)) replicas = 0;
     struct kw_txn_options options = kw_txn_default_options(scheduler->worker, replicas);
-    struct kw_txn_time time = kw_txn_now(scheduler->worker);
     struct kw_txn *txn = kw_txn_recover(id, slot, &options, &time);
     if (txn) kw_txn_run_wake(kw_txn_run_new(scheduler, txn, replicas));
 }
@@ -54,7 +64,7 @@ static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
     while (kw_resp_peek(&reader) && !sweep->scheduler->worker->draining) {
         struct kw_arg id = kw_resp_take_string(&reader);
         unsigned slot = (unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT;
-        if (!reader.failed) recover(sweep->scheduler, &id, slot);
+        if (!reader.failed) recover(sweep, &id, slot);
     }
     kw_free(text);
     kw_free(sweep);
@@ -114,7 +124,7 @@ static void sweep_node(struct kw_txn_scheduler *scheduler, struct kw_node *node)
     bool is_stalled = link && link->head && kw_link_stalled_us(link, kw_worker_now_us(scheduler->worker)) > SWEEP_US;
     if (!link || is_stalled || !kw_key_locks_enforced(&link->locks)) return;
     struct sweep *sweep = kw_malloc(sizeof(*sweep));
-    *sweep = (struct sweep){.call = {.on_reply = on_slots}, .scheduler = scheduler};
+    *sweep = (struct sweep){.call = {.on_reply = on_slots}, .scheduler = scheduler, .start_us = scheduler->sweep_us};
     if (kw_link_call_command(link, &sweep->call, "KW.SLOTS 300")) kw_free(sweep);
 }
 
