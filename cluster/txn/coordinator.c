@@ -239,7 +239,7 @@ static void record_conflict(struct kw_txn *txn) {
     memcpy(wait->winner, wait->holder, sizeof(wait->winner));
     if (txn->phase == KW_PHASE_BEGINNING) wait->reserves_home = txn->status == KW_STATUS_CONFLICT;
     kw_str_clear(&txn->last_error);
-    if (++txn->conflicts < CONFLICTS_BEFORE_RESERVING) return;
+    if (++txn->summary.conflicts < CONFLICTS_BEFORE_RESERVING) return;
     txn->reserve_ms = (unsigned)(2 * (txn->time.now_us - txn->attempt.started_us) + 2ULL * MAX_BACKOFF_US) / 1000;
 }
 
@@ -271,7 +271,9 @@ static void abort_attempt(struct kw_txn *txn) {
 /* Backs off with jitter, so that conflicting transactions do not collide again. */
 static void schedule_attempt(struct kw_txn *txn) {
     unsigned failures = txn->summary.attempts;
-    uint64_t limit_us = failures < 5 ? 125ULL << failures : txn->conflicts ? MAX_BACKOFF_US : MAX_RETRY_DELAY_US;
+    uint64_t limit_us = failures < 5             ? 125ULL << failures
+                        : txn->summary.conflicts ? MAX_BACKOFF_US
+                                                 : MAX_RETRY_DELAY_US;
     kw_txn_enter(txn, KW_PHASE_STARTING, txn->time.now_us + next_random(txn) % limit_us);
 }
 
@@ -643,7 +645,6 @@ void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other) {
 }
 
 void kw_txn_restart_timeout(struct kw_txn *txn, uint64_t now_us) {
-    KW_ASSERT(txn->summary.attempts == 0);
     txn->progress_us = now_us;
 }
 
@@ -761,7 +762,7 @@ bool kw_txn_is_finished(const struct kw_txn *txn) {
 }
 
 bool kw_txn_is_locking(const struct kw_txn *txn) {
-    if (txn->attempt.retry_after_release) return txn->conflicts > 0;
+    if (txn->attempt.retry_after_release) return txn->summary.conflicts > 0;
     return 1U << txn->phase & (PHASE(LOCKING) | PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(INSPECTING));
 }
 

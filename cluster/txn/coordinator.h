@@ -100,6 +100,7 @@ enum kw_txn_outcome {
 /* Progress so far, for statistics and script profiling. */
 struct kw_txn_summary {
     unsigned attempts;
+    unsigned conflicts;    /* the attempts that it has lost to others */
     bool distributed;      /* it involved several shards */
     bool used_remote;      /* it needed an undeclared key on another shard */
     unsigned levels;       /* the token_levels that would have covered the keys that it has used */
@@ -116,7 +117,7 @@ struct kw_txn_summary {
     const char *fault;     /* why it stopped unfinished after its commit point, or NULL */
     uint64_t overtaken_us; /* when it last yielded to a transaction that it had not met before, or 0; not a stall */
     uint64_t blocked_us;   /* when a step last met a lock or an unavailable slot, or 0 */
-    uint64_t late_us;      /* when an attempt last missed its deadline, or 0 */
+    uint64_t late_us;      /* when an attempt last missed a deadline that could be extended, or 0 */
 };
 
 struct kw_txn;
@@ -128,7 +129,7 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
 /* Appends the program of `other`, which is a later arrival. Both must be merged batches that have not started. */
 void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other);
 
-/* Makes the timeout of a transaction that has not started count from now. */
+/* Makes the transaction's timeout count from now. */
 void kw_txn_restart_timeout(struct kw_txn *txn, uint64_t now_us);
 
 struct kw_txn_id_fields {

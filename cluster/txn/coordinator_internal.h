@@ -161,7 +161,7 @@ struct kw_txn {
     /* State that carries over between attempts. */
     uint16_t home_slot;
     struct kw_arg prefix; /* common to all keys that it is known to use; points into the first one */
-    unsigned conflicts, failed_reads, deadline_ms, reserve_ms;
+    unsigned failed_reads, deadline_ms, reserve_ms;
     long long skew_ms;        /* the home node's clock minus ours */
     const char *lock_failure; /* static; why a node rejected the locks */
     struct kw_str last_error; /* owned; from an unavailable node */

@@ -344,6 +344,7 @@ static void take_silence(struct kw_txn *txn, bool was_recorded) {
 }
 
 void kw_txn_extend_deadline(struct kw_txn *txn) {
+    if (txn->deadline_ms == KW_TXN_MAX_DEADLINE_MS) return;
     uint64_t taken_ms = (txn->time.now_us - txn->attempt.started_us) / 1000;
     if (taken_ms >= txn->deadline_ms) txn->summary.late_us = txn->time.now_us; /* otherwise, a clock is skewed */
     uint64_t next_ms = 2 * (taken_ms > txn->deadline_ms ? taken_ms : txn->deadline_ms);
@@ -352,7 +353,7 @@ void kw_txn_extend_deadline(struct kw_txn *txn) {
 
 static void report_conflict(const struct kw_txn *txn, const struct kw_txn_step *step) {
     const struct kw_txn_cluster *cluster = &txn->options.cluster;
-    if (!cluster->on_conflict || txn->conflicts > 0 || txn->attempt.committed) return;
+    if (!cluster->on_conflict || txn->summary.conflicts > 0 || txn->attempt.committed) return;
     for (size_t i = 0; i < step->slots.len / sizeof(uint16_t); i++)
         cluster->on_conflict(cluster->ctx, ((const uint16_t *)step->slots.data)[i]);
 }

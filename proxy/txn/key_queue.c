@@ -10,6 +10,9 @@
  * over, and other clients' commands would wait behind their steps. Small and large runs are limited separately, so that
  * a small one does not wait for a queue of large ones. So are the runs that need an unresponsive shard.
  * A run that is merely slow keeps its turn, because starting more would make all of them slower.
+ *
+ * A queue that keeps moving is no reason to fail, so a run's timeout starts over whenever an earlier arrival is
+ * served. Later arrivals do not count: traffic that passes a stall must not keep its victims waiting.
  */
 #include <stdatomic.h>
 
@@ -23,7 +26,7 @@
 
 /* The unit of load is the work of locking one key. */
 enum { BASE_LOAD = 4, LARGE_LOAD = 40, LOAD_PER_SHARD = 1000, COMMANDS_PER_LOAD = 8, BYTES_PER_LOAD = 2048 };
-enum { STALL_US = 1000 * 1000, MAX_THROTTLE = 950, RECOVERY_PER_TICK = 3 };
+enum { STALL_US = 1000 * 1000, MAX_THROTTLE = 950, RECOVERY_PER_TICK = 3, CONFLICTS_PER_TURN = 8 };
 
 enum use { LOCKED, AT_HOME, AT_HOME_OF_BATCH, USE_COUNT };
 
@@ -175,11 +178,6 @@ static unsigned load_class_of(const struct kw_txn_run *run) {
     return (load_of(run) >= LARGE_LOAD ? KW_LOAD_LARGE : 0) | (is_stalled ? KW_LOAD_STALLED : 0);
 }
 
-/* Returns true if no run has stalled since this one was queued. */
-static bool queue_has_moved(const struct kw_txn_run *run) {
-    return !run->is_queued || run->timing.locking_since_us > run->scheduler->stalled_us;
-}
-
 /* A worker can always use its share of the limit, because the others pass their turns on to their own runs. */
 static bool has_room(const struct kw_txn_run *run) {
     const struct kw_txn_scheduler *scheduler = run->scheduler;
@@ -232,9 +230,21 @@ void kw_txn_queue_add(struct kw_txn_run *run) {
     }
 }
 
+void kw_txn_queue_note_served(struct kw_txn_run *run) {
+    if (run->arrived_us < run->scheduler->served_us) run->scheduler->served_us = run->arrived_us;
+}
+
+static void restart_timeouts(struct kw_txn_scheduler *scheduler) {
+    struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); /* the latest arrival */
+    for (; run && run->arrived_us >= scheduler->served_us; run = LIST_NEXT(run, entry))
+        kw_txn_restart_timeout(run->txn, kw_worker_now_us(scheduler->worker));
+    scheduler->served_us = UINT64_MAX;
+}
+
 /* The oldest run keeps later ones away from the keys that it will lock, so that it cannot starve. */
 void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
     struct kw_txn_run *next;
+    restart_timeouts(scheduler);
     for (struct kw_txn_run *run = TAILQ_FIRST(&scheduler->queue); run; run = next) {
         (void)drop_claims(run, false);
         bool starts = has_room(run) && can_use(run, run->txn);
@@ -245,8 +255,6 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
         if (!starts && run == TAILQ_FIRST(&scheduler->queue)) take_claims(run, true);
         next = TAILQ_NEXT(run, queue_entry);
         if (!starts) continue;
-        /* A long queue that keeps moving is no reason to fail. */
-        if (queue_has_moved(run)) kw_txn_restart_timeout(run->txn, kw_worker_now_us(scheduler->worker));
         dequeue(run);
         kw_txn_run_wake(run);
     }
@@ -254,10 +262,6 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
 }
 
 void kw_txn_queue_leave(struct kw_txn_run *run) {
-    struct kw_worker *worker = run->scheduler->worker;
-    /* With a short timeout, a run fails before it counts as stalled. Its successors must not each get a new timeout. */
-    if (run->load && (run->is_slow || run->timing.elapsed_us > kw_request_timeout_us(worker) / 2))
-        run->scheduler->stalled_us = kw_txn_summary_of(run->txn)->ran ? 0 : kw_worker_now_us(worker);
     dequeue(run);
     bool frees_turn = drop_claims(run, false) || run->load > 0;
     run->scheduler->queue_due |= frees_turn && !TAILQ_EMPTY(&run->scheduler->queue);
@@ -276,12 +280,12 @@ static void check_stall(struct kw_txn_run *run, uint64_t unresponsive) {
     const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
     uint64_t since_us = summary->overtaken_us > run->start_us ? summary->overtaken_us : run->start_us;
+    /* Unlike a time limit, a count of lost attempts adapts to the speed of the nodes. */
+    if (summary->conflicts >= CONFLICTS_PER_TURN) set_load(run, 0);
     if (!run->start_us || now_us - since_us < KW_UNRESPONSIVE_US) return;
     if (run->batch.count > 1 && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
     kw_txn_queue_leave_home(run);
-    if (now_us - since_us < STALL_US || !run->load) return;
-    if (!run->is_slow) scheduler->stalled_us = now_us;
-    run->is_slow = true;
+    if (now_us - since_us < STALL_US || (!run->load && !run->claims.len)) return;
     (void)drop_claims(run, false);
     scheduler->stalled_shards |= run->shards & unresponsive;
     bool is_blocked = summary->blocked_us >= since_us + STALL_US && !(run->shards & unresponsive);
@@ -297,11 +301,14 @@ void kw_txn_queue_tick(struct kw_txn_scheduler *scheduler) {
     for (struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) check_stall(run, unresponsive);
     bool is_overloaded = false;
     for (struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) {
-        is_overloaded |= kw_worker_now_us(scheduler->worker) - kw_txn_summary_of(run->txn)->late_us < STALL_US / 2;
+        bool is_late = kw_worker_now_us(scheduler->worker) - kw_txn_summary_of(run->txn)->late_us < STALL_US / 2;
+        if (is_late) kw_txn_queue_note_served(run); /* all its nodes have replied */
+        is_overloaded |= is_late;
         if (!run->load || run->load_class == load_class_of(run)) continue;
         set_load(run, 0);
         set_load(run, load_of(run));
     }
+    restart_timeouts(scheduler);
     /* As in TCP, the limit falls multiplicatively while runs miss their deadlines, and then rises additively. */
     if (is_overloaded)
         scheduler->throttle += (MAX_THROTTLE - scheduler->throttle) / 4;

@@ -44,7 +44,7 @@ struct kw_txn_scheduler *kw_txn_scheduler_of(struct kw_worker *worker) {
     struct kw_txn_scheduler *scheduler = kw_calloc(1, sizeof(*scheduler));
     scheduler->worker = worker;
     scheduler->completed_tail = &scheduler->completed;
-    scheduler->timer_us = UINT64_MAX;
+    scheduler->timer_us = scheduler->served_us = UINT64_MAX;
     TAILQ_INIT(&scheduler->queue);
     STAILQ_INIT(&scheduler->due);
     uv_timer_init(&worker->loop, &scheduler->timer);
@@ -130,7 +130,7 @@ void kw_txn_run_wake(struct kw_txn_run *run) {
 
 struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas) {
     struct kw_txn_run *run = kw_malloc(sizeof(*run));
-    *run = (struct kw_txn_run){.scheduler = scheduler, .txn = txn};
+    *run = (struct kw_txn_run){.scheduler = scheduler, .txn = txn, .arrived_us = kw_worker_now_us(scheduler->worker)};
     run->replicas = required_replicas(scheduler->worker, replicas);
     LIST_INSERT_HEAD(&scheduler->runs, run, entry);
     return run;
@@ -301,6 +301,7 @@ static void drive(struct kw_txn_run *run) {
     run->timing.locking_since_us = kw_txn_is_locking(run->txn) ? time.now_us : 0;
     struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
     run->timing.elapsed_us = time.now_us - run->start_us;
+    if (reply && (kw_txn_summary_of(run->txn)->ran || reply->data[0] != '-')) kw_txn_queue_note_served(run);
     if (run->batch.first) kw_txn_batch_report(run, reply);
     if (reply && run->job.client) deliver_reply(run, reply);
     if (kw_txn_has_sent_releases(run->txn) || kw_txn_summary_of(run->txn)->canceled) {

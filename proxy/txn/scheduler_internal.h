@@ -64,7 +64,7 @@ struct kw_txn_run {
     struct kw_watch_set *read_watches; /* owned; may be NULL */
     unsigned read_attempt;             /* the attempt that created `read_watches` */
     unsigned replicas;                 /* required acks, apart from the in-sync set */
-    uint64_t start_us;
+    uint64_t arrived_us, start_us;
     bool due;             /* queued in scheduler->due */
     bool used_watch_link; /* a step has run commands on the link with the client's watches, which tracks no reads */
 
@@ -77,7 +77,6 @@ struct kw_txn_run {
     unsigned load_class;  /* and its index there */
     uint64_t shards;      /* a bit for each shard that it uses, modulo 64 */
     bool is_queued;       /* it has not started */
-    bool is_slow;         /* so it has lost its claims */
     bool spares_home;     /* it is expected not to lock the keys on its home shard */
 };
 
@@ -119,9 +118,9 @@ struct kw_txn_scheduler {
     struct kw_table claims;         /* owned; by the hash of a key */
     size_t load[KW_LOAD_CLASSES];   /* of the runs whose turn it is */
     size_t throttle;                /* lowers the limit on the load per shard */
-    uint64_t stalled_us;            /* when a run last held up the queue; 0 if a slow run has succeeded since */
-    uint64_t stalled_shards;        /* those that have stalled a run, and are still unresponsive */
-    bool queue_due;                 /* one of them may be able to start */
+    uint64_t served_us; /* the earliest arrival of the runs served since the timeouts last restarted, or UINT64_MAX */
+    uint64_t stalled_shards; /* those that have stalled a run, and are still unresponsive */
+    bool queue_due;          /* one of them may be able to start */
 
     /* group_commit.c */
     struct kw_txn_batch pipelined; /* one client's transactions, which a pass has just started */
@@ -167,6 +166,8 @@ size_t kw_txn_hottest_key(struct kw_worker *worker, const struct kw_txn_program 
 void kw_txn_queue_add(struct kw_txn_run *run);
 /* Starts the queued runs that can start. */
 void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler);
+/* Records that the nodes have served the run, so that the timeouts of later arrivals start over. */
+void kw_txn_queue_note_served(struct kw_txn_run *run);
 /* Lets later runs use the run's keys, or only those that it does not lock. */
 void kw_txn_queue_leave(struct kw_txn_run *run);
 void kw_txn_queue_leave_home(struct kw_txn_run *run);

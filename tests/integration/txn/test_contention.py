@@ -249,6 +249,33 @@ class Overload(ContentionTest):
         self.thaw(self.home)
         held()
 
+    def test_lock_waiters_do_not_hold_up_other_transactions(self):
+        client = self.coordinator_client()
+        keys = ["%s:%d" % (self.b, i) for i in range(6)]
+        held = self.hold_after_commit(multi(("INCR", self.a), ("DEL", *keys)))
+        large = "x" * 7000000  # takes the entire limit, and is not sent before the locks are granted
+        waiters = [send(self.coordinator_client(), multi(("SREM", self.user(OTHER), large), ("DEL", key))) for key in keys]
+        wait_until(lambda: client("CLIENT", "LIST").count(b"cmd=exec") >= len(waiters), what="the proxy to read all transactions")
+        self.assertEqual(client.pipeline(self.write(100, OTHER))[-1], [0, 0])
+        self.thaw(self.home)
+        held()
+        self.assertEqual([reply() for reply in waiters], [[0, 0]] * len(waiters))
+
+    def test_later_transactions_do_not_postpone_a_timeout(self):
+        client, *waiters = [self.coordinator_client(**{"request-timeout": 2000}) for _ in range(30)]
+        held = self.hold_after_commit(self.transfers["MULTI"])
+        replies = [send(waiter, [("EVAL", TRANSFER, 2, self.user(OTHER), self.b)]) for waiter in waiters]
+
+        def all_have_replies():
+            client.pipeline(self.write(2, OTHER))
+            return len(select.select([waiter.sock for waiter in waiters], [], [], 0)[0]) == len(waiters)
+
+        wait_until(all_have_replies, 15, "the waiters to time out")
+        for reply in replies:
+            self.assertIn("'request-timeout'", str(reply()))
+        self.thaw(self.home)
+        held()
+
 
 class LongScript(FaultTest):
     @pytest.mark.core
@@ -310,6 +337,14 @@ class DistantReplica(FaultTest):
             clients.append(start(len(clients)))
         self.relay.seconds = 0
         self.assertEqual([client.read() for client in clients], [1] * len(clients))
+
+    def test_a_slow_queue_does_not_time_out_while_it_moves(self):
+        self.relay.seconds = 1.2
+        client = self.client()
+        self.addCleanup(client, "CONFIG", "SET", *client("CONFIG", "GET", "request-timeout"))
+        client.ok("CONFIG", "SET", "request-timeout", 5000)
+        script = [("EVAL", TRANSFER, 2, self.cluster.key(HOME, "from"), self.cluster.key(PARTICIPANT, "to"))]
+        self.assertNoErrors([reply() for reply in [send(self.enterContext(self.proxy.client(timeout=60)), script) for _ in range(8)]])
 
 
 class OneConnection(ContentionTest):
