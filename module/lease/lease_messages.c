@@ -249,11 +249,18 @@ static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
 /* ---- server events */
 
 /*
- * A promoted server broadcasts its claim after this event, so the order is ahead of it on each link.
- *
  * A script can outlast the lease, and must still finish, because the leader would restore the node with half of its
- * writes. The takeover renews no lease. If the node has really been replaced, its successor's order stops it.
+ * writes. The takeover renews no lease. But a member that claims the slots may be this node's successor, whose order
+ * has not arrived. The two would then demote each other until the script ends.
  */
+static bool may_take_over_again(uint64_t now) {
+    if (kw_rule_status_at(&rule, now) == KW_RULE_HELD) return true;
+    for (unsigned i = 0; i < rule.member_count; i++)
+        if (strcmp(rule.members[i].id.bytes, kw_node_primary_id()) == 0) return false;
+    return kw_server_is_in_script() && !kw_fenced;
+}
+
+/* A promoted server broadcasts its claim after this event, so the order is ahead of it on each link. */
 void kw_lease_on_role_change(void) {
     role_changed = true;
     is_linked = false;
@@ -261,8 +268,7 @@ void kw_lease_on_role_change(void) {
     bool was_demoted = rule.demoted;
     uint64_t now = refresh();
     kw_order_announce(&rule);
-    bool is_serving = kw_rule_status_at(&rule, now) == KW_RULE_HELD || (kw_server_is_in_script() && !kw_fenced);
-    if (rule.demoted && !was_demoted && is_serving) kw_order_on_demotion(&rule);
+    if (rule.demoted && !was_demoted && may_take_over_again(now)) kw_order_on_demotion(&rule);
     if (kw_rule_leads(&rule) && !rule.demoted) kw_settled_slots_update_soon();
 }
 

@@ -339,7 +339,7 @@ class Claims(Base):
         wait_until(lambda: is_owner(successor), 30, "the successor to outbid the claim")
         self.wait_settled(successor)
 
-    def claim_during_script(self, node, first=("PING",), lease=""):
+    def run_script_with_claim(self, node, replica, first=("PING",), lease=""):
         """The script follows the command `first` at once. The claim arrives between its writes, once the lease has that status."""
         epoch = self.next_epoch() + 10
         # The server yields after a number of instructions, which the empty loops provide.
@@ -351,16 +351,27 @@ class Claims(Base):
         with node.client() as direct:
             direct.send(harness.encode(*first) + harness.encode("EVAL", script, 1, self.key, epoch, lease))
             wait_until(lambda: "Slow script" in node.log_tail(), 30, "the script to be busy")
-            (replica,) = set(self.shard) - {self.old, node}
             if lease == "expired":
                 replica.freeze()
             wait_until(lambda: "Waiting for a claim" in node.log_tail(), 30, "the status of the lease")
             stale_claims.deliver(self.heartbeat, [node], epoch)
-            self.count += 2
             self.assertNoErrors([direct.read()])
-            self.assertEqual(direct.read(), self.count)
+            return direct.read()
+
+    def claim_during_script(self, node, *args, **options):
+        (replica,) = set(self.shard) - {self.old, node}
+        self.count += 2
+        self.assertEqual(self.run_script_with_claim(node, replica, *args, **options), self.count)
         replica.thaw()
         self.wait_settled(node)
+
+    def test_a_script_without_a_lease_does_not_outbid_a_possible_successor(self):
+        """The claim of an in-sync replica arrives without its order, as it does through other nodes in a partition."""
+        member = self.shard[1]
+        self.heartbeat = stale_claims.capture_heartbeat(self.old).replace(self.old.id.encode(), member.id.encode(), 1)
+        self.service.kill()
+        self.assertIsInstance(self.run_script_with_claim(self.old, member, lease="expired"), ReplyError)
+        self.assertEqual(self.state(self.old, "repeated_takeovers"), "0")
 
     def test_a_claim_does_not_tear_a_script_of_the_successor(self):
         self.claim_during_script(self.kill_primary())
