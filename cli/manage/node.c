@@ -239,7 +239,9 @@ static bool outrank_new_node(struct addition *add) {
     if (!open_node(&primary, primary_address(add), &add->options->login)) return false;
     bool outranks = false;
     do {
-        if (kw_cli_redis_node_text(&primary, "CLUSTER BUMPEPOCH") == NULL) break;
+        int is_primary = kw_cli_redis_node_reports(&primary, "INFO replication", "role:master");
+        if (is_primary == 0) kw_report_error("Node %s is no longer a primary. Run the command again.", primary.name);
+        if (is_primary <= 0 || kw_cli_redis_node_text(&primary, "CLUSTER BUMPEPOCH") == NULL) break;
         const char *theirs = kw_cli_redis_node_text(&primary, "CLUSTER INFO");
         const char *ours = kw_cli_redis_node_text(&add->node, "CLUSTER INFO");
         if (theirs == NULL || ours == NULL) break;
