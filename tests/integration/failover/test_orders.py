@@ -378,7 +378,9 @@ class Claims(Base):
 
     @pytest.mark.core
     def test_a_claim_does_not_tear_a_script_that_has_outlasted_the_lease(self):
-        self.claim_during_script(self.kill_primary(), lease="expired")
+        successor = self.kill_primary()
+        self.service.kill()  # it could evict the frozen replica before the lease expires
+        self.claim_during_script(successor, lease="expired")
 
     def test_a_claim_does_not_tear_a_script_right_after_a_new_epoch(self):
         self.claim_during_script(self.kill_primary(), ("CLUSTER", "BUMPEPOCH"))
