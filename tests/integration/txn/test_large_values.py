@@ -127,7 +127,7 @@ class DuringTheCopy(AttachedTest):
     @contextlib.contextmanager
     def stalled(self, *steps):
         """Runs the steps until the first parts have been copied. Yields a worker that returns their replies."""
-        with self.proxy.client() as c:
+        with self.proxy.client(timeout=120) as c:  # the stall can include a node's restart
             worker = harness.Worker(c.pipeline, [to_argv(step) for step in steps])
             while not hidden_keys([self.target]):
                 self.assertTrue(worker.is_alive())
