@@ -144,7 +144,8 @@ static void on_stamp(const unsigned char *payload, uint64_t now) {
 
 /*
  * A successor sends its order ahead of its claim, which could make this node raise its epoch. The fence may tear a
- * running script now, because the shard will never have its writes.
+ * running script now, because the shard will never have its writes. The leader's grant may have brought the same order
+ * already, but no fence follows a grant before the script has ended.
  */
 static void on_order(const kw_node_id *sender, const unsigned char *payload, uint64_t now) {
     kw_order_message message;
@@ -152,9 +153,9 @@ static void on_order(const kw_node_id *sender, const unsigned char *payload, uin
     if (memcmp(message.recipient, kw_node_own_id(), sizeof message.recipient) != 0) return;
     kw_order order = {le64toh(message.term), *sender};
     if (order.term == rule.order.term && !follows_order()) kw_order_follow(&rule);
-    if (!rule.order.term || order.term <= rule.order.term || !kw_rule_order(&rule, &order, now)) return;
+    if (!rule.order.term || order.term < rule.order.term || !kw_rule_order(&rule, &order, now)) return;
     apply_order();
-    if (!lacks_lease(kw_rule_status_at(&rule, now))) return;
+    if (rule.replica || !lacks_lease(kw_rule_status_at(&rule, now))) return;
     bool was_calling = kw_is_calling;
     kw_is_calling = true;
     if (kw_server_is_in_script())

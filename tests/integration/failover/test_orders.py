@@ -118,11 +118,15 @@ class Base(harness.ProxyTest):
         self.heartbeat = stale_claims.capture_heartbeat(self.old)
         self.before_freeze()
         self.addCleanup(stale_claims.freeze_in_script(self.old).close)
+        self.after_freeze()
         successor = self.wait_replaced(self.old)
         self.write()
         return successor
 
     def before_freeze(self):
+        pass
+
+    def after_freeze(self):
         pass
 
     def kill_primary(self):
@@ -575,6 +579,32 @@ class FormerPrimaries(Base):
         self.old.thaw()
         self.wait_settled(successor)
         self.assertEqual(self.c("GET", key), b"moved")
+
+    def test_it_resumes_in_a_script_and_reads_the_order_of_the_leader_first(self):
+        """A node reads its connections in the order in which they became readable."""
+        direct = serial = None
+
+        def connect():
+            nonlocal direct, serial
+            direct, serial = self.enterContext(self.old.client()), self.state(self.old, "lease_serial")
+            for replica in set(self.shard) - {self.old}:
+                replica.freeze()
+            direct.ok("PING")
+
+        def begin_grant():
+            direct.send(b"*")
+            for replica in set(self.shard) - {self.old}:
+                replica.thaw()
+
+        self.before_freeze, self.after_freeze = connect, begin_grant
+        successor = self.freeze_in_script()
+        grant = ("KW.LEASE", "GRANT", serial, 0, 0, self.state(successor, "order_term"), successor.id, 0)
+        direct.send(harness.encode(*grant)[1:])
+        self.cluster.migrate_slot(harness.slot_of(self.cluster.key(1)), successor)  # a stale claim would now delete keys
+        self.old.thaw()
+        wait_until(lambda: self.old("ROLE")[0] == b"slave", 30, "the former primary to step down")
+        self.assertIn("Dropping this node's slots", self.old.log_tail(1000).rpartition("Waiting for a stall")[2])
+        self.wait_settled(successor)
 
     def test_a_source_resumes_in_a_script_after_its_window_was_finished(self):
         self.finish_window_without_the_former_primary(is_source=True)
