@@ -55,14 +55,14 @@ def deliver(heartbeat, nodes, epoch=None):
             bus.recv(1)
 
 
-def freeze_in_script(node, bumps=True):
-    """Freezes a primary in a script, from which it reads the bus when it resumes.
+def freeze_in_script(node, bumps=True, seconds=0.6):
+    """Freezes a primary in a script, from which it reads the bus for `seconds` when it resumes.
 
     With `bumps`, it first raises its epoch, so another node must have the highest one. The caller closes the returned connection.
     """
     sign = "Waiting for a stall" if bumps else "Slow script"
     direct, before = node.client(), node.log_tail(10**6).count(sign)
-    direct.send(bumps * harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("EVAL", OUTLAST_STALL, 0, 0.6))
+    direct.send(bumps * harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("EVAL", OUTLAST_STALL, 0, seconds))
     harness.wait_until(lambda: node.log_tail(10**6).count(sign) > before, 10, "the script to start")
     node.freeze()
     return direct

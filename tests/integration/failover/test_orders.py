@@ -107,7 +107,7 @@ class Base(harness.ProxyTest):
         """Counts those of all nodes but the former primary."""
         return sum(node.log_tail(10**6).count("Full resync from") for node in self.shard if node is not self.old)
 
-    def freeze_in_script(self):
+    def freeze_in_script(self, **options):
         """The lower ID wins an epoch collision, so that node is made the primary first."""
         lowest = min(self.shard, key=lambda node: node.id)
         if lowest is not self.old:
@@ -117,7 +117,7 @@ class Base(harness.ProxyTest):
         wait_until(lambda: self.other("CLUSTER", "BUMPEPOCH").startswith(b"STILL") and self.cluster.epochs_settled(), 30, "the epochs")
         self.heartbeat = stale_claims.capture_heartbeat(self.old)
         self.before_freeze()
-        self.addCleanup(stale_claims.freeze_in_script(self.old).close)
+        self.addCleanup(stale_claims.freeze_in_script(self.old, **options).close)
         self.after_freeze()
         successor = self.wait_replaced(self.old)
         self.write()
@@ -580,6 +580,7 @@ class FormerPrimaries(Base):
         self.wait_settled(successor)
         self.assertEqual(self.c("GET", key), b"moved")
 
+    @pytest.mark.core
     def test_it_resumes_in_a_script_and_reads_the_order_of_the_leader_first(self):
         """A node reads its connections in the order in which they became readable."""
         direct = serial = None
@@ -597,13 +598,14 @@ class FormerPrimaries(Base):
                 replica.thaw()
 
         self.before_freeze, self.after_freeze = connect, begin_grant
-        successor = self.freeze_in_script()
+        successor = self.freeze_in_script(seconds=600)
         grant = ("KW.LEASE", "GRANT", serial, 0, 0, self.state(successor, "order_term"), successor.id, 0)
         direct.send(harness.encode(*grant)[1:])
         self.cluster.migrate_slot(harness.slot_of(self.cluster.key(1)), successor)  # a stale claim would now delete keys
         self.old.thaw()
-        wait_until(lambda: self.old("ROLE")[0] == b"slave", 30, "the former primary to step down")
-        self.assertIn("Dropping this node's slots", self.old.log_tail(1000).rpartition("Waiting for a stall")[2])
+        direct.read()
+        wait_until(lambda: "Dropping this node's slots" in self.old.log_tail(1000).rpartition("Waiting for a stall")[2], 10, "the fence")
+        direct.ok("SCRIPT", "KILL")
         self.wait_settled(successor)
 
     def test_a_source_resumes_in_a_script_after_its_window_was_finished(self):
