@@ -67,7 +67,8 @@ add("random", "Randomized tests with a new seed and larger inputs", ["proxy/", "
 add("large", "Data of real size, and other slow tests", ["cli/import/", "cli/backup/", "proxy/restart/", "proxy/families/", *MIGRATION],
     f"./dev test optimized --ignore {CHAOS} --ignore tests/build -m 'slow and not packages'", parts=3)  # fmt: skip
 
-add("tidy", "clang-tidy on all sources", [".clang-tidy"], "./dev lint")
+for half in (1, 2):
+    add(f"tidy-{half}", "clang-tidy on all sources", [".clang-tidy"], f"./dev lint $(git ls-files '*.c' ':!tests' ':!bench' | split -n r/{half}/2)")
 add("clang", "Unit tests, compiled with clang", BUILD, "./dev test clang unit")
 add("fuzz", "One minute of each fuzz target", ["base/", "cluster/", "lua/", "module/", "raft/", "meta/", "tests/fuzz/"], "./dev test fuzz")
 add("simulations", "The protocol model and long simulations", [*FAILOVER, *TRANSACTIONS, "tests/sim/", "tests/models/"],
