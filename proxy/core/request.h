@@ -313,6 +313,11 @@ int kw_request_buffer_reply(struct kw_worker *worker, struct kw_request *req, st
                             size_t len);
 void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame);
 
+/* Returns true for a shard's part of KEYS, SCAN, RANDOMKEY or DBSIZE. */
+static inline bool kw_request_is_listing_part(const struct kw_request *req) {
+    return req->flags & KW_REQF_RUN && req->parent && req->cmd->flags & KW_CMD_READONLY;
+}
+
 /* Returns a NUL-terminated copy of the reply, which the caller frees. */
 char *kw_request_copy_reply(const struct kw_request *req);
 /* Returns true if the reply is an error with this code, which must be shorter than 30 bytes. */

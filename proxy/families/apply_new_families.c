@@ -34,8 +34,7 @@ struct kw_family_version {
 
 static void activate(struct kw_worker *worker, const struct kw_family_version *version) {
     kw_namespace_set_families(version->families);
-    /* A new node does not get an empty list. */
-    worker->keyspace.families_serial = kw_families_are_empty(version->families) ? 0 : version->serial;
+    worker->keyspace.families_serial = version->serial;
 }
 
 static void switch_worker(struct kw_worker *worker, void *ctx) {

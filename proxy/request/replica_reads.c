@@ -1,9 +1,11 @@
 /* `read-from`: chooses the replica for a read, and measures the round-trip times to the nodes. */
 #include "proxy/request/route.h"
 
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/server.h"
 #include "proxy/settings/settings.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 /* ---- Round-trip times */
 
@@ -102,24 +104,14 @@ static struct kw_node *pick_replica(struct kw_node *primary, int read_from, cons
     return NULL;
 }
 
-static void on_families(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
-    bool has_them = text[0] == '*' && text[1] == '3';
-    /* Without the module, no key has moved. */
-    if (has_them || kw_starts_with(text, len, "-ERR unknown command")) link->families.serial = link->families.asked;
-    link->families.asked = 0;
-}
-
 /*
  * Returns true if the replica is known to have the worker's key families, and otherwise asks it. They follow the moved
  * keys in the replication stream. A replica that lacks them would report those keys as missing.
  */
 static bool has_families(struct kw_link *link) {
-    static const struct kw_reply_handler handler = {.reply = on_families};
-    uint64_t serial = link->worker->keyspace.families_serial;
-    if (link->families.serial >= serial) return true;
-    if (!link->families.asked &&
-        kw_link_send_command(link, &handler, "KW.FAMILIES %llu", (unsigned long long)serial - 1) == 0)
-        link->families.asked = serial;
+    if (link->families.serial >= link->worker->keyspace.families_serial) return true;
+    if (kw_families_are_empty(kw_namespace_families())) return true; /* a new node does not get an empty list */
+    if (!link->families.is_asking) (void)kw_link_ask_families(link);
     return false;
 }
 

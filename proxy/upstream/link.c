@@ -17,6 +17,8 @@
 #include "base/resp/wake.h"
 #include "base/sm.h"
 #include "base/tls/certificates.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
@@ -552,6 +554,26 @@ bool kw_link_reaches(struct kw_link *link, const char *node_id) {
     return false;
 }
 
+static void on_families(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
+    char *reply = kw_request_copy_reply(req);
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, req->reply.bytes);
+    (void)kw_resp_take_array(&reader);
+    uint64_t serial = (uint64_t)kw_resp_take_integer(&reader), own_serial = link->worker->keyspace.families_serial;
+    bool differ = !kw_arg_equals(kw_resp_take_string(&reader), kw_families_text(kw_namespace_families()));
+    link->families.is_asking = false;
+    link->families.are_newer = !reader.failed && differ && serial > own_serial;
+    if (!reader.failed && !link->families.are_newer) link->families.serial = serial;
+    if (kw_starts_with(head, len, "-ERR unknown command")) link->families.serial = own_serial; /* no key has moved */
+    kw_free(reply);
+}
+
+int kw_link_ask_families(struct kw_link *link) {
+    static const struct kw_reply_handler handler = {.reply = on_families, .keeps_reply = true};
+    int err = kw_link_send_command(link, &handler, "KW.FAMILIES %llu", (unsigned long long)link->families.serial);
+    link->families.is_asking = !err;
+    return err;
+}
+
 /* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT TRACKING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
@@ -560,6 +582,8 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
     bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUN && req->flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
+    if (kw_request_is_listing_part(req) && kw_worker_has_module(link->worker) && kw_link_ask_families(link))
+        return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
         kw_confirm_schedule(link, req->start_us, req->replicas);
     /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in replies_and_lost_links.c. */

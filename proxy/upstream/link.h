@@ -50,3 +50,6 @@ uint64_t kw_link_sent_offset(const struct kw_link *link);
  * without keys gets no redirect that would reveal it. Valid once a broadcast with `needs_run_id` has its reply.
  */
 bool kw_link_reaches(struct kw_link *link, const char *node_id);
+
+/* Queues a query that updates link->families. It precedes each part of a listing. Returns 0 or KW_ENOMEM. */
+int kw_link_ask_families(struct kw_link *link);

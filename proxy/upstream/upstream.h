@@ -155,10 +155,11 @@ enum kw_link_state {
 
 enum kw_touch_mode { KW_TOUCH_DEFAULT, KW_TOUCH_DISABLED, KW_TOUCH_UNKNOWN };
 
-/* See request/replica_reads.c. */
+/* See kw_link_ask_families(). */
 struct kw_link_families {
-    uint64_t serial; /* a replica has at least these key families */
-    uint64_t asked;  /* the serial that is being checked, or 0 */
+    uint64_t serial; /* the node has at least these key families */
+    bool are_newer;  /* the last reply showed that the worker has missed a change */
+    bool is_asking;
 };
 
 struct kw_link {
