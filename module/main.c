@@ -38,6 +38,7 @@ static void on_loop(bool after_sleep) {
     kw_handover_tick(false);
     kw_startup_allow_replay();
     kw_lease_enforce();
+    kw_divergence_between_scripts();
     kw_fence_close_links();
     kw_identity_announce();
     kw_aof_update();

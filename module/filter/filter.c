@@ -159,6 +159,7 @@ static KW_INLINE verdict read_name(request *r) {
 static KW_INLINE verdict catch_up(request *r) {
     /* A busy script must not find itself on a replica. */
     if (kw_takeover_is_due && kw_server_is_in_script() && !kw_text_is(r->name, "replconf")) kw_order_take_over_again();
+    if (kw_script_is_demoted && !kw_server_is_in_script()) kw_divergence_between_scripts();
     if (deferred.exists) kw_filter_settle();
     if (kw_handover_is_unreplicated) kw_handover_replicate();
     if (rm.AvoidReplicaTraffic()) kw_pause_note_command();

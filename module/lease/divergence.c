@@ -17,6 +17,7 @@
  */
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
+#include "module/lease/stop_serving.h"
 #include "module/server/calls.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
@@ -25,6 +26,10 @@
 /* A lasting cause, such as a renamed command, must not keep the primary busy with full synchronizations. */
 static const uint64_t REPAIR_INTERVAL_US = 5ULL * 60 * 1000 * 1000;
 
+bool kw_script_is_demoted;
+
+static bool was_fenced;        /* when the running script began */
+static bool has_own_writes;    /* a script may have left writes that no other node has */
 static long long known_errors; /* the last value of the counter, which CONFIG RESETSTAT lowers */
 static bool has_left;          /* this process has left the history since it diverged */
 static bool is_copying;        /* the current load is a full synchronization */
@@ -54,8 +59,28 @@ void kw_divergence_on_replconf(rm_command *replconf) {
     if (kw_replication_is_ack_request(replconf) && kw_divergence_check()) kw_replication_ignore_ack_request(replconf);
 }
 
+/* A node that was fenced before the script began has served no write. It may be running rejoin.lua. */
+void kw_divergence_on_role_change(bool was_primary) {
+    if (kw_server_is_in_script())
+        kw_script_is_demoted = kw_server_is_replica() && (kw_script_is_demoted || (was_primary && !was_fenced));
+    has_own_writes &= kw_server_is_replica();
+}
+
+/*
+ * A server replicates a script's writes when the script ends, and only if it is still a primary. Otherwise, its offset
+ * omits them, and a partial resynchronization in either direction would leave the nodes with different data.
+ */
+void kw_divergence_between_scripts(void) {
+    was_fenced = kw_fenced;
+    if (!kw_script_is_demoted) return;
+    kw_script_is_demoted = false;
+    has_own_writes = kw_server_is_replica();
+    (void)kw_call_succeeded(rm.Call(kw_context, "DEBUG", "c", "CHANGE-REPL-ID"), "change the replication ID");
+}
+
 /* The cluster's timer makes the node replicate again. After a forced promotion, its data is the shard's data. */
 void kw_divergence_tick(void) {
+    if (has_own_writes && kw_lease_is_replica()) kw_lease_leave_history(); /* its link still has the former ID */
     if (!kw_divergence_check()) {
         if (kw_lease_file->is_diverged) kw_lease_file_save_diverged(false);
         has_left = false;
@@ -72,7 +97,7 @@ void kw_divergence_on_loading(uint64_t phase) {
         (void)has_new_errors(); /* they concern the data that was replaced */
         if (kw_lease_file->is_diverged) next_repair_us = rm.MonotonicMicroseconds() + REPAIR_INTERVAL_US;
         if (kw_lease_file->is_diverged) kw_lease_file_save_diverged(false);
-        has_left = false;
+        has_left = has_own_writes = false;
     }
     if (is_replaying) (void)has_new_errors();
     is_replaying = phase == RM_LOADING_FROM_AOF && kw_info_is_valkey();

@@ -45,8 +45,13 @@ void kw_aof_on_wait(void);
 long long kw_aof_read_offset(void);
 void kw_aof_print_info(rm_info_context *info);
 
-/* ---- divergence.c: a replica that has rejected a command of its primary */
+/* ---- divergence.c: a replica that has rejected a command of its primary, or was demoted during a script */
 
+extern bool kw_script_is_demoted; /* only divergence.c changes it */
+
+void kw_divergence_on_role_change(bool was_primary);
+/* Call it after kw_lease_enforce(), and before the first command that follows a demoted script. */
+void kw_divergence_between_scripts(void);
 /* Looks for new rejections. Returns true if the node is a replica that has diverged. */
 bool kw_divergence_check(void);
 /* Keeps a diverged replica from replying to its primary's request for an acknowledgment. */

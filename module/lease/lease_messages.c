@@ -267,6 +267,7 @@ void kw_lease_on_role_change(void) {
     is_linked = false;
     if (!loaded) return;
     bool was_demoted = rule.demoted;
+    kw_divergence_on_role_change(rule.order.term && !rule.replica && !was_demoted);
     uint64_t now = refresh();
     kw_order_announce(&rule);
     if (rule.demoted && !was_demoted && may_take_over_again(now)) kw_order_on_demotion(&rule);

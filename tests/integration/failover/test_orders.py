@@ -343,7 +343,7 @@ class Claims(Base):
         wait_until(lambda: is_owner(successor), 30, "the successor to outbid the claim")
         self.wait_settled(successor)
 
-    def run_script_with_claim(self, node, replica, first=("PING",), lease=""):
+    def run_script_with_claim(self, node, replica, first=("PING",), lease="", is_repeated=False):
         """The script follows the command `first` at once. The claim arrives between its writes, once the lease has that status."""
         epoch = self.next_epoch() + 10
         # The server yields after a number of instructions, which the empty loops provide.
@@ -358,6 +358,9 @@ class Claims(Base):
             if lease == "expired":
                 replica.freeze()
             wait_until(lambda: "Waiting for a claim" in node.log_tail(), 30, "the status of the lease")
+            if is_repeated:
+                stale_claims.deliver(self.heartbeat, [node], epoch - 5)
+                wait_until(lambda: "Taking over again" in node.log_tail(100), 30, "the takeover")
             stale_claims.deliver(self.heartbeat, [node], epoch)
             self.assertNoErrors([direct.read()])
             return direct.read()
@@ -377,8 +380,33 @@ class Claims(Base):
         self.assertIsInstance(self.run_script_with_claim(self.old, member, lease="expired"), ReplyError)
         self.assertEqual(self.state(self.old, "repeated_takeovers"), "0")
 
+    @pytest.mark.core
+    def test_the_replicas_get_the_writes_of_a_script_that_ended_on_a_demoted_primary(self):
+        """A primary that is migrating a slot leaves the takeover to the leader."""
+        successor = self.kill_primary()
+        (replica,) = set(self.shard) - {self.old, successor}
+        self.service.kill()
+        successor("CLUSTER", "SETSLOT", 0, "MIGRATING", self.other.id)
+        self.assertIsInstance(self.run_script_with_claim(successor, replica), ReplyError)
+        self.count += 1
+        self.service.start()
+        self.wait_settled(successor)
+
+    def test_a_replaced_primary_discards_the_writes_of_its_last_script(self):
+        script = "redis.call('INCR', KEYS[1]) repeat for _ = 1, 10000 do end until redis.call('INFO', 'replication'):find('role:slave')"
+        with self.old.client() as direct:
+            direct.send(harness.encode("EVAL", script, 1, self.key))
+            wait_until(lambda: "Slow script" in self.old.log_tail(), 30, "the script to be busy")
+            self.old.freeze()
+            successor = self.wait_replaced(self.old)
+            self.old.thaw()
+            direct.read()
+        self.wait_settled(successor)
+
     def test_a_claim_does_not_tear_a_script_of_the_successor(self):
-        self.claim_during_script(self.kill_primary())
+        successor, syncs = self.kill_primary(), self.full_syncs()
+        self.claim_during_script(successor)
+        self.assertEqual(self.full_syncs(), syncs)
 
     @pytest.mark.core
     def test_a_claim_does_not_tear_a_script_that_has_outlasted_the_lease(self):
