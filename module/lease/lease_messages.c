@@ -48,6 +48,9 @@ static uint64_t granted_tag; /* lets the leader recognize its grant; 0 if the me
 static bool is_linked;       /* to the primary in the node table */
 static uint64_t synced_term; /* the latest one whose primary this replica has copied */
 
+static kw_name_map reported_terms;  /* this node's term at the last report of each replica */
+static unsigned unleased_takeovers; /* attempts during the running script */
+
 /* This clock also counts the time during which the host was suspended. */
 static uint64_t now_ms(void) {
     struct timespec now;
@@ -125,6 +128,7 @@ static void on_report(const kw_node_id *sender, const unsigned char *payload, ui
     kw_replication_info own = kw_info_replication(false);
     bool same_history = memcmp(theirs.history, own.history, sizeof own.history) == 0;
     kw_order_on_report(sender);
+    (void)kw_names_set(&reported_terms, (kw_text){sender->bytes, KW_RULE_ID_LEN}, rule.order.term);
     kw_rule_sample(&rule, own.offset, now);
     kw_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1, now);
     if (lacks_lease(kw_rule_status_at(&rule, now)) && !kw_server_is_busy() && !rule.demoted)
@@ -251,14 +255,15 @@ static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
 
 /*
  * A script can outlast the lease, and must still finish, because the leader would restore the node with half of its
- * writes. The takeover renews no lease. But a member that claims the slots may be this node's successor, whose order
- * has not arrived. The two would then demote each other until the script ends.
+ * writes. The takeover renews no lease. But the claimant may be this node's successor, whose order has not arrived.
+ * That is likely for a member, for any node that has been its replica in this term, and for one that claims again.
  */
 static bool may_take_over_again(uint64_t now) {
     if (kw_rule_status_at(&rule, now) == KW_RULE_HELD) return true;
     for (unsigned i = 0; i < rule.member_count; i++)
         if (strcmp(rule.members[i].id.bytes, kw_node_primary_id()) == 0) return false;
-    return kw_server_is_in_script() && !kw_fenced;
+    if (kw_names_get(&reported_terms, (kw_text){kw_node_primary_id(), KW_RULE_ID_LEN}) == rule.order.term) return false;
+    return kw_server_is_in_script() && !kw_fenced && unleased_takeovers++ == 0;
 }
 
 /* A promoted server broadcasts its claim after this event, so the order is ahead of it on each link. */
@@ -297,6 +302,7 @@ bool kw_lease_has_started(void) {
 
 void kw_lease_enforce(void) {
     if (!is_cluster) return;
+    unleased_takeovers = 0;
     if (kw_takeover_is_due) kw_order_take_over_again();
     if (loaded && !role_changed && (rule.replica || (rule.started && rule.member_count == 0 && !rule.order.term))) {
         kw_fence_lift(rule.replica); /* without reading the clock */

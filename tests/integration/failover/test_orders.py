@@ -380,6 +380,24 @@ class Claims(Base):
         self.assertIsInstance(self.run_script_with_claim(self.old, member, lease="expired"), ReplyError)
         self.assertEqual(self.state(self.old, "repeated_takeovers"), "0")
 
+    def test_a_script_without_a_lease_does_not_outbid_an_evicted_replica(self):
+        """A forced failover can promote that one too."""
+        _, member, evicted = self.shard
+        self.heartbeat = stale_claims.capture_heartbeat(self.old).replace(self.old.id.encode(), evicted.id.encode(), 1)
+        evicted.kill()
+        wait_until(lambda: self.state(self.old, "lease_members") == "1", 30, "the eviction")
+        self.service.kill()
+        self.assertIsInstance(self.run_script_with_claim(self.old, member, lease="expired"), ReplyError)
+        self.assertEqual(self.state(self.old, "repeated_takeovers"), "0")
+
+    def test_a_script_without_a_lease_yields_to_a_former_primary_that_insists(self):
+        """That node may have been promoted again."""
+        successor = self.kill_primary()
+        (replica,) = set(self.shard) - {self.old, successor}
+        self.service.kill()
+        self.assertIsInstance(self.run_script_with_claim(successor, replica, lease="expired", is_repeated=True), ReplyError)
+        self.assertEqual(self.state(successor, "repeated_takeovers"), "1")
+
     @pytest.mark.core
     def test_the_replicas_get_the_writes_of_a_script_that_ended_on_a_demoted_primary(self):
         """A primary that is migrating a slot leaves the takeover to the leader."""
