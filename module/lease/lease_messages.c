@@ -4,7 +4,7 @@
  *
  *   KW.LEASE GRANT serial tag epoch term primary count [peer ...]   INFO returns the serial and the tag
  *   KW.LEASE EXTEND serial stamp offset member     on behalf of a member that lags; INFO returns the stamp
- *   KW.LEASE PREPARE term count [peer ...]         before a promotion
+ *   KW.LEASE PREPARE term count [peer ...]         before a promotion; the first member is the former primary
  *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
  *   KW.LEASE OFF
  *
@@ -50,6 +50,7 @@ static uint64_t synced_term; /* the latest one whose primary this replica has co
 
 static kw_name_map reported_terms;  /* this node's term at the last report of each replica */
 static unsigned unleased_takeovers; /* attempts during the running script */
+static bool awaits_grant;           /* the members are from PREPARE, so the first one is the former primary */
 
 /* This clock also counts the time during which the host was suspended. */
 static uint64_t now_ms(void) {
@@ -260,7 +261,7 @@ static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
  */
 static bool may_take_over_again(uint64_t now) {
     if (kw_rule_status_at(&rule, now) == KW_RULE_HELD) return true;
-    for (unsigned i = 0; i < rule.member_count; i++)
+    for (unsigned i = awaits_grant ? 1 : 0; i < rule.member_count; i++)
         if (strcmp(rule.members[i].id.bytes, kw_node_primary_id()) == 0) return false;
     if (kw_names_get(&reported_terms, (kw_text){kw_node_primary_id(), KW_RULE_ID_LEN}) == rule.order.term) return false;
     return kw_server_is_in_script() && !kw_fenced && unleased_takeovers++ == 0;
@@ -368,6 +369,7 @@ static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) 
     if (!kw_lease_file_enable(epoch)) return reply_saved(context, false);
     rule = granted;
     granted_tag = tag;
+    awaits_grant &= rule.replica;
     kw_order_set_peers(peers.ids, peers.count);
     apply_order();
     return reply_saved(context, true);
@@ -380,6 +382,7 @@ static int prepare(rm_context *context, rm_string **argv, int argc) {
         return rm.ReplyWithError(context, "ERR syntax error");
     if (!rule.enabled || !kw_rule_prepare(&rule, term, peers.ids, peers.members))
         return rm.ReplyWithError(context, "ERR this node is not a managed replica, or has a later order");
+    awaits_grant = true;
     kw_order_set_peers(peers.ids, peers.count);
     apply_order();
     return rm.ReplyWithSimpleString(context, "OK");

@@ -438,6 +438,20 @@ class Claims(Base):
     def test_a_claim_does_not_tear_a_script_right_after_a_promotion(self):
         self.claim_during_script(self.demote_for_long(), ("CLUSTER", "FAILOVER", "TAKEOVER"))
 
+    def test_a_claim_does_not_tear_a_script_before_the_first_grant(self):
+        """The former primary is a member until then. The promotion is by hand, so that no grant follows it."""
+        _, successor, replica = self.shard
+        self.heartbeat = stale_claims.capture_heartbeat(self.old)
+        self.service.kill()
+        self.old.kill()
+        successor("KW.LEASE", "PREPARE", int(self.state(successor, "order_term")) + 1, 2, self.old.id, replica.id)
+        self.count += 2
+        self.assertEqual(self.run_script_with_claim(successor, replica, ("CLUSTER", "FAILOVER", "TAKEOVER"), "expired"), self.count)
+        replica.thaw()
+        self.service.start()
+        self.assertIs(self.wait_replaced(self.old), successor)
+        self.wait_settled(successor)
+
     def lose_lease(self):
         successor = self.kill_primary()
         (replica,) = set(self.shard) - {self.old, successor}
