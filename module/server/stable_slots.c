@@ -33,8 +33,10 @@ void kw_stable_slots_forget(void) {
 }
 
 void kw_stable_slots_on_command(kw_text subcommand) {
-    static const char *const harmless[] = {"bumpepoch", "countkeysinslot", "getkeysinslot", "info", "keyslot", "links",
-                                           "myid",      "nodes",           "shards",        "slots"};
+    static const char *const harmless[] = {
+        "bumpepoch", "countkeysinslot", "forget", "getkeysinslot", "getslotmigrations", "info",
+        "keyslot",   "links",           "meet",   "myid",          "myshardid",         "nodes",
+        "replicas",  "saveconfig",      "shards", "slaves",        "slot-stats",        "slots"};
     for (size_t i = 0; i < KW_ARRAY_LEN(harmless); i++)
         if (kw_text_is(subcommand, harmless[i])) return;
     is_valid = is_settled = false;

@@ -438,6 +438,9 @@ class Claims(Base):
     def test_a_claim_does_not_tear_a_script_right_after_a_promotion(self):
         self.claim_during_script(self.demote_for_long(), ("CLUSTER", "FAILOVER", "TAKEOVER"))
 
+    def test_a_claim_does_not_tear_a_script_right_after_a_command_that_changes_no_slot(self):
+        self.claim_during_script(self.kill_primary(), ("CLUSTER", "SAVECONFIG"))
+
     def test_a_claim_does_not_tear_a_script_before_the_first_grant(self):
         """The former primary is a member until then. The promotion is by hand, so that no grant follows it."""
         _, successor, replica = self.shard
