@@ -48,8 +48,8 @@ bool kw_client_list_multis(kw_buffer *ids) {
 }
 
 /* A command waits inside MULTI, or blocks its client: during a pause, or while Valkey replicates a SETSLOT. */
-bool kw_client_list_may_delay_cluster_command(void) {
-    return may_have_client(rm.Call(kw_context, "CLIENT", "c", "LIST"), "x", "cluster");
+bool kw_client_list_may_delay_cluster_command(bool counts_multi) {
+    return may_have_client(rm.Call(kw_context, "CLIENT", "c", "LIST"), counts_multi ? "x" : "", "cluster");
 }
 
 /*

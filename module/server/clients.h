@@ -9,7 +9,7 @@ bool kw_client_list_may_have_multi(void);
 /* Appends the IDs of those clients to a list. Returns false if they are unknown. Has the same cost. */
 bool kw_client_list_multis(kw_buffer *ids);
 /* Returns false if every CLUSTER command that has passed the filter has run or failed. Has the same cost. */
-bool kw_client_list_may_delay_cluster_command(void);
+bool kw_client_list_may_delay_cluster_command(bool counts_multi); /* otherwise, only blocked clients count */
 /* Returns true if the command in the filter comes from the other node of an atomic slot migration. */
 bool kw_client_is_migration_peer(rm_command *command, bool is_valkey);
 /* Returns true if the sender of the command in the filter is known to have logged in. */

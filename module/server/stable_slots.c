@@ -53,7 +53,7 @@ void kw_stable_slots_on_job(const kw_slot_set *slots, bool is_exporting) {
 static bool take_snapshot(void) {
     kw_node_table table;
     if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER) || kw_server_is_replica()) return false;
-    may_have_pending = may_have_pending && kw_client_list_may_delay_cluster_command();
+    may_have_pending = may_have_pending && kw_client_list_may_delay_cluster_command(true);
     if (may_have_pending || !kw_node_table_read(&table, 0, NULL)) return false;
     for (size_t i = 0; i < sizeof stable.bits; i++)
         stable.bits[i] =
@@ -71,7 +71,8 @@ void kw_settled_slots_update(void) {
         !kw_node_table_read(&table, 0, NULL))
         return;
     settled = table.own;
-    is_settled = kw_slots_are_empty(&table.migrating) && kw_slots_are_empty(&table.importing);
+    is_settled = kw_slots_are_empty(&table.migrating) && kw_slots_are_empty(&table.importing) &&
+                 !kw_client_list_may_delay_cluster_command(false); /* a busy node may never lack a MULTI */
 }
 
 static void on_wakeup(void *data KW_UNUSED) {

@@ -410,6 +410,23 @@ class Claims(Base):
         self.service.start()
         self.wait_settled(successor)
 
+    def test_a_primary_does_not_take_over_again_without_a_mark_that_was_delayed(self):
+        """Valkey's SETSLOT waits for the replicas. A demotion clears the mark, so clients could recreate migrated keys."""
+        successor = self.kill_primary()
+        (replica,) = set(self.shard) - {self.old, successor}
+        self.service.kill()
+        replica.freeze()
+        with successor.client() as direct:
+            direct.send(harness.encode("CLUSTER", "SETSLOT", 0, "MIGRATING", self.other.id))
+            sent_ms = int(self.state(successor, "lease_stamp"))
+            wait_until(lambda: int(self.state(successor, "lease_stamp")) > sent_ms + 250, 30, "the module's timer to run")
+            replica.thaw()
+            self.assertEqual(direct.read(), b"OK")
+        self.claim([successor])
+        self.assertEqual(successor("ROLE")[0], b"slave")
+        self.service.start()
+        self.wait_settled(successor)
+
     def test_a_replaced_primary_discards_the_writes_of_its_last_script(self):
         script = "redis.call('INCR', KEYS[1]) repeat for _ = 1, 10000 do end until redis.call('INFO', 'replication'):find('role:slave')"
         with self.old.client() as direct:
