@@ -68,6 +68,16 @@ static bool shows_migration(const struct promotion *p, const char *nodes, bool i
     return strstr(nodes, KW_CLI_TEXT("-%s]", p->view->nodes[p->old].id)) != NULL;
 }
 
+/* A later term outranks any offset of another history. A node that has restarted does not know its data's term. */
+static bool has_more_data(const struct promotion *p, const struct kw_node_info *peer) {
+    long long term = p->old == (int)p->replica.self ? p->info.order.term : p->info.order.synced_term;
+    if (strcmp(peer->replid, p->info.replid) != 0 && peer->order.synced_term != term) {
+        if (peer->order.synced_term < term) return false;
+        if (peer->keys > 0 && !peer->diverged && (term || strcmp(peer->replid2, p->info.replid) == 0)) return true;
+    }
+    return peer->offset > p->info.offset || (p->info.keys == 0 && peer->keys > 0);
+}
+
 /* The replica's node table may be out of date, so a node's own order also makes it a peer. */
 static bool check_node(struct promotion *p, int index, bool force) {
     const struct kw_topo_node *node = &p->view->nodes[index];
@@ -89,9 +99,7 @@ static bool check_node(struct promotion *p, int index, bool force) {
     kw_str_printf(&p->peers, " %s", node->id);
     if (info.order.term > p->term) p->term = info.order.term;
     bool is_unlinked = kw_node_info_is_replica(&info) && strcmp(p->info.link, "up") != 0;
-    if (!force || !is_unlinked || info.order.synced_term < p->info.order.synced_term ||
-        (info.offset <= p->info.offset && (p->info.keys > 0 || info.keys == 0)))
-        return true;
+    if (!force || !is_unlinked || !has_more_data(p, &info)) return true;
     return fail(p, KW_CLI_TEXT("replica %.100s has more data. Promote that one, or stop it first", node->addr));
 }
 

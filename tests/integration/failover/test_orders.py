@@ -738,6 +738,43 @@ class ManualChanges(Base):
         if "valkey_version" not in replica.info("server"):  # whose replicas keep the mark
             self.assertIn(replica.addr + " has more data", self.cli("failover", "offline", empty.start().addr, "--force")[1])
 
+    def test_a_forced_failover_without_the_service_prefers_a_later_term_to_a_higher_offset(self):
+        self.add_replica(self.old)
+        _, stale, first, current = self.shard
+        self.wait_settled(self.old)
+        self.service.kill()
+        for node in (first, current):
+            node("CONFIG", "SET", "masterauth", "wrong")
+        self.old("KW.LEASE", "OFF")
+        self.old("CLIENT", "KILL", "TYPE", "replica")
+        self.old("SET", self.key + ":lost", "x" * 2**18)
+        wait_until(lambda: stale("DBSIZE") > first("DBSIZE"), 30, "one replica to get ahead")
+        self.old.kill()
+        stale("CONFIG", "SET", "masterauth", "wrong")
+        stale.freeze()
+        current("CONFIG", "SET", "masterauth", current.password or "")
+        self.assertSucceeds("failover", "offline", first.addr, "--force")
+        stale.thaw()
+        self.write()
+        wait_until(lambda: self.state(stale, "followed_primary") == first.id, 30, "the stale replica to hear of the failover")
+        first.kill()
+        self.assertIn(current.addr + " has more data", self.cli("failover", "offline", stale.addr, "--force")[1])
+        self.assertSucceeds("failover", "offline", current.addr, "--force")
+        stale("CONFIG", "SET", "masterauth", stale.password or "")
+        self.wait_settled(current)
+
+    def test_a_forced_failover_without_the_service_counts_the_data_of_a_restarted_replica(self):
+        _, behind, restarted = self.shard
+        behind("CONFIG", "SET", "masterauth", "wrong")
+        behind("CLIENT", "KILL", "TYPE", "master")
+        self.write()
+        self.service.kill()
+        self.old.kill()
+        restarted("SAVE")
+        restarted.config = {**restarted.config, "appendonly": "no"}  # only a snapshot records the offset
+        restarted.restart()
+        self.assertIn(restarted.addr + " has more data", self.cli("failover", "offline", behind.addr, "--force")[1])
+
     def test_the_later_of_two_independent_orders_wins(self):
         _, first, second = self.shard
         self.c.ok("CONFIG", "SET", "durable", 0)
