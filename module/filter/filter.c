@@ -280,7 +280,7 @@ static verdict guard_replication(request *r) {
 }
 
 static verdict guard_role(request *r) {
-    return r->kind == CLUSTER && kw_lease_rejects_role_change(r->command) ? REJECT : PASS;
+    return r->kind == CLUSTER && kw_order_rejects(r->command) ? REJECT : PASS;
 }
 
 static verdict check_import_ticket(request *r) {

@@ -52,7 +52,7 @@ static void check_loaded_file(kw_aof_record *record) {
         record->offset = reached > 0 ? -reached : -1;
     }
     bool may_be_old = !record->boot_id || record->boot_id != boot_id();
-    loaded_offset = may_be_old && record->offset > 0 && !kw_lease_is_replica() ? 0 : record->offset;
+    loaded_offset = may_be_old && record->offset > 0 && !kw_lease->replica ? 0 : record->offset;
 }
 
 void kw_aof_on_loading(bool finished) {
@@ -86,7 +86,7 @@ static bool update(void) {
     needs_update = expects_ack = false;
     int flags = rm.GetContextFlags(kw_context);
     has_started_up |= !(flags & RM_IS_LOADING);
-    if (!kw_lease_has_started() || flags & RM_IS_LOADING) return false;
+    if (!kw_lease->started || flags & RM_IS_LOADING) return false;
     kw_aof_record record = {.is_outdated = true, .boot_id = boot_id()};
     if (flags & RM_HAS_AOF) {
         kw_aof_info file = kw_info_aof();

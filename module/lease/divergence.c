@@ -80,7 +80,7 @@ void kw_divergence_between_scripts(void) {
 
 /* The cluster's timer makes the node replicate again. After a forced promotion, its data is the shard's data. */
 void kw_divergence_tick(void) {
-    if (has_own_writes && kw_lease_is_replica()) kw_lease_leave_history(); /* its link still has the former ID */
+    if (has_own_writes && kw_lease->replica) kw_lease_leave_history(); /* its link still has the former ID */
     if (!kw_divergence_check()) {
         if (kw_lease_file->is_diverged) kw_lease_file_save_diverged(false);
         has_left = false;

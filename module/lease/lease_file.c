@@ -114,10 +114,6 @@ void kw_lease_file_forget(void) {
     (void)kw_lease_file_disable();
 }
 
-bool kw_lease_file_is_enabled(void) {
-    return enabled;
-}
-
 void kw_lease_file_forget_epoch(void) {
     saved.epoch = 0;
     if (has_file) (void)write_file(false);

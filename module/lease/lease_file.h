@@ -47,7 +47,6 @@ bool kw_lease_file_is_unsaved(void);
 void kw_lease_file_save_diverged(bool is_diverged);
 /* Disables the lease without restoring any slots, because the node has left its cluster. */
 void kw_lease_file_forget(void);
-bool kw_lease_file_is_enabled(void);
 /* Call it when the role changes, because the leader does not know the epoch of a promoted node yet. */
 void kw_lease_file_forget_epoch(void);
 /* Adding dropped slots writes the file durably. */

@@ -19,7 +19,6 @@
 #include "module/lease/lease_file.h"
 #include "module/lease/orders.h"
 #include "module/lease/stop_serving.h"
-#include "module/lease/validity.h"
 #include "module/lib/assert.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
@@ -40,6 +39,7 @@ typedef struct {
 } report;
 
 static kw_lease_rule rule;
+const kw_lease_rule *const kw_lease = &rule;
 static bool is_cluster, loaded;
 static bool role_changed;
 static bool has_restarted;   /* with the lease enabled; cleared by the first tick */
@@ -75,7 +75,7 @@ static void apply_order(void) {
     kw_lease_file_save_order(&rule.order);
     kw_identity_invalidate();
     if (is_linked && follows_order()) synced_term = rule.order.term;
-    if (!is_linked && follows_order() && was_refused) kw_order_follow(&rule); /* the server would wait for a second */
+    if (!is_linked && follows_order() && was_refused) kw_order_follow(); /* the server would wait for a second */
 }
 
 /* Brings the rule up to date with the server, and returns the time. The node's ID is not known while modules load. */
@@ -144,7 +144,7 @@ static void on_stamp(const unsigned char *payload, uint64_t now) {
     memcpy(&stamp, payload, sizeof stamp);
     kw_rule_on_stamp(&rule, le64toh(stamp), now);
     if (after_silence && rule.stamp) send_report(now);
-    if (!follows_order()) kw_order_follow(&rule);
+    if (!follows_order()) kw_order_follow();
 }
 
 /*
@@ -157,7 +157,7 @@ static void on_order(const kw_node_id *sender, const unsigned char *payload, uin
     memcpy(&message, payload, sizeof message);
     if (memcmp(message.recipient, kw_node_own_id(), sizeof message.recipient) != 0) return;
     kw_order order = {le64toh(message.term), *sender};
-    if (order.term == rule.order.term && !follows_order()) kw_order_follow(&rule);
+    if (order.term == rule.order.term && !follows_order()) kw_order_follow();
     if (!rule.order.term || order.term < rule.order.term || !kw_rule_order(&rule, &order, now)) return;
     apply_order();
     if (rule.replica || !lacks_lease(kw_rule_status_at(&rule, now))) return;
@@ -176,8 +176,8 @@ static void announce_restore(void) {
     static long long announced;
     static uint64_t ticks;
     static uint32_t token;
-    if (announced != kw_fence_count().restores) {
-        announced = kw_fence_count().restores;
+    if (announced != kw_fence_restores) {
+        announced = kw_fence_restores;
         ticks = 0;
         rm.GetRandomBytes((unsigned char *)&token, sizeof token);
     }
@@ -237,12 +237,12 @@ static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
     if (has_restarted && rule.enabled) kw_setting_prevent_elections();
     has_restarted = false;
     announce_restore();
-    kw_order_announce(&rule);
+    kw_order_announce();
     if (kw_rule_leads(&rule) && !rule.demoted) kw_settled_slots_update();
     if (was_reset()) {
         kw_lease_file_forget();
         kw_identity_invalidate();
-        loaded = false;
+        loaded = rule.started = false;
     } else if (rule.enabled && (rule.replica || rule.demoted) && !kw_node_is_listed_as_replica()) {
         stop_replicating();
     } else if (rule.enabled && rule.replica) {
@@ -275,8 +275,8 @@ void kw_lease_on_role_change(void) {
     bool was_demoted = rule.demoted;
     kw_divergence_on_role_change(rule.order.term && !rule.replica && !was_demoted);
     uint64_t now = refresh();
-    kw_order_announce(&rule);
-    if (rule.demoted && !was_demoted && may_take_over_again(now)) kw_order_on_demotion(&rule);
+    kw_order_announce();
+    if (rule.demoted && !was_demoted && may_take_over_again(now)) kw_order_on_demotion();
     if (kw_rule_leads(&rule) && !rule.demoted) kw_settled_slots_update_soon();
 }
 
@@ -285,20 +285,8 @@ void kw_lease_on_primary_link(bool is_up) {
     if (is_up) synced_term = follows_order() ? rule.order.term : 0;
 }
 
-bool kw_lease_is_replica(void) {
-    return rule.replica;
-}
-
-bool kw_lease_rejects_role_change(rm_command *cluster) {
-    return kw_order_rejects(&rule, cluster);
-}
-
 void kw_lease_on_wait(void) {
     waited_ms = rule.ran_ms;
-}
-
-bool kw_lease_has_started(void) {
-    return loaded && rule.started;
 }
 
 void kw_lease_enforce(void) {
@@ -324,14 +312,11 @@ bool kw_lease_allows_copy(void) {
 
 /* ---- commands */
 
-static bool read_ids(kw_node_id *ids, rm_string **argv, int count) {
-    for (int i = 0; i < count; i++) {
-        kw_text id = kw_text_of(argv[i]);
-        if (i == KW_ORDER_PEERS_MAX || id.length != KW_RULE_ID_LEN) return false;
-        ids[i] = (kw_node_id){0};
-        memcpy(ids[i].bytes, id.bytes, KW_RULE_ID_LEN);
-    }
-    return true;
+static bool read_id(kw_node_id *id, rm_string *argument) {
+    kw_text text = kw_text_of(argument);
+    *id = (kw_node_id){0};
+    if (text.length == KW_RULE_ID_LEN) memcpy(id->bytes, text.bytes, KW_RULE_ID_LEN);
+    return text.length == KW_RULE_ID_LEN;
 }
 
 typedef struct {
@@ -345,7 +330,9 @@ static bool read_peers(peer_list *peers, rm_string **argv, int argc) {
     bool is_valid = kw_string_to_number(argv[0], KW_RULE_MEMBERS_MAX, &members) && members < (uint64_t)argc;
     peers->count = (unsigned)argc - 1;
     peers->members = (unsigned)members;
-    return is_valid && read_ids(peers->ids, argv + 1, argc - 1);
+    for (int i = 1; is_valid && i < argc; i++)
+        is_valid = i <= KW_ORDER_PEERS_MAX && read_id(&peers->ids[i - 1], argv[i]);
+    return is_valid;
 }
 
 static int reply_saved(rm_context *context, bool saved) {
@@ -359,7 +346,7 @@ static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) 
     uint64_t serial, tag, epoch;
     if (!kw_string_to_number(argv[2], UINT64_MAX, &serial) || !kw_string_to_number(argv[3], INT64_MAX, &tag) ||
         !kw_string_to_number(argv[4], UINT64_MAX, &epoch) || !kw_string_to_number(argv[5], INT64_MAX, &order.term) ||
-        !read_ids(&order.primary, argv + 6, 1) || !read_peers(&peers, argv + 7, argc - 7))
+        !read_id(&order.primary, argv[6]) || !read_peers(&peers, argv + 7, argc - 7))
         return rm.ReplyWithError(context, "ERR syntax error");
     kw_lease_rule granted = rule;
     if (!kw_rule_grant(&granted, serial, &order, peers.ids, peers.members, now))
@@ -392,7 +379,7 @@ static int extend(rm_context *context, rm_string **argv, uint64_t now) {
     kw_node_id member;
     uint64_t serial, stamp, offset;
     if (!kw_string_to_number(argv[2], UINT64_MAX, &serial) || !kw_string_to_number(argv[3], UINT64_MAX, &stamp) ||
-        !kw_string_to_number(argv[4], INT64_MAX, &offset) || !read_ids(&member, argv + 5, 1))
+        !kw_string_to_number(argv[4], INT64_MAX, &offset) || !read_id(&member, argv[5]))
         return rm.ReplyWithError(context, "ERR syntax error");
     if (kw_rule_extend(&rule, serial, &member, stamp, (long long)offset, now))
         return rm.ReplyWithSimpleString(context, "OK");
@@ -413,7 +400,7 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
     uint64_t now = refresh();
     if (kw_text_is(verb, "grant") && argc >= 8) return grant(context, argv, argc, now);
     if (kw_text_is(verb, "extend") && argc == 6) return extend(context, argv, now);
-    if (kw_text_is(verb, "revoke") && argc == 3 && read_ids(&id, argv + 2, 1)) return revoke(context, &id, now);
+    if (kw_text_is(verb, "revoke") && argc == 3 && read_id(&id, argv[2])) return revoke(context, &id, now);
     if (kw_text_is(verb, "prepare") && argc >= 4) return prepare(context, argv, argc);
     if (!kw_text_is(verb, "off") || argc != 2) return rm.ReplyWithError(context, "ERR syntax error");
     kw_rule_disable(&rule, now);
@@ -441,14 +428,14 @@ void kw_lease_print_info(rm_info_context *info) {
     rm.InfoAddFieldLongLong(info, "lease_members", rule.replica ? 0 : rule.member_count);
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
-    rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count().fences);
+    rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count);
     rm.InfoAddFieldLongLong(info, "lease_unsaved", kw_lease_file_is_unsaved());
     rm.InfoAddFieldCString(info, "node_id", kw_node_own_id()); /* CLUSTER MYID fails while the node is loading */
     rm.InfoAddFieldLongLong(info, "order_term", (long long)rule.order.term);
     if (rule.order.term) rm.InfoAddFieldCString(info, "order_primary", rule.order.primary.bytes);
     if (kw_node_primary_id()[0]) rm.InfoAddFieldCString(info, "followed_primary", kw_node_primary_id());
     rm.InfoAddFieldLongLong(info, "synced_term", (long long)synced_term);
-    rm.InfoAddFieldLongLong(info, "repeated_takeovers", kw_order_takeovers());
+    rm.InfoAddFieldLongLong(info, "repeated_takeovers", kw_repeated_takeovers);
 }
 
 void kw_lease_init(rm_context *context) {

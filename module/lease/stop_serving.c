@@ -14,8 +14,8 @@
 #include "module/lease/stop_serving.h"
 
 #include "base/module_version.h"
+#include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
-#include "module/lease/validity.h"
 #include "module/lib/assert.h"
 #include "module/lib/slots.h"
 #include "module/server/atomic_migration.h"
@@ -29,8 +29,8 @@
 enum { DROP_AFTER_MS = 3000, RECHECK_MS = 1000 };
 
 bool kw_fenced;
+long long kw_fence_count, kw_fence_restores;
 
-static kw_fence_counts counts;
 static bool paused;         /* this module has paused the clients */
 static bool ignores_bus;    /* the server discards the messages that it receives on the cluster bus */
 static bool is_silent;      /* it must send none either, because it keeps a migrating slot with a new epoch */
@@ -66,8 +66,7 @@ static void drop_slots(const kw_node_table *table) {
  * back, as it would have kept them. Those that were claimed with a later epoch stay there. Fills in `table`.
  */
 static bool undo_stale_claims(kw_node_table *table) {
-    if (!kw_node_table_read(table, 0, NULL) ||
-        (kw_lease_file_is_enabled() && !kw_node_table_read(table, table->epoch, NULL)))
+    if (!kw_node_table_read(table, 0, NULL) || (kw_lease->enabled && !kw_node_table_read(table, table->epoch, NULL)))
         return false;
     for (size_t i = 0; i < sizeof table->outbid.bits; i++) table->outbid.bits[i] &= kw_lease_file->dropped.bits[i];
     return kw_node_table_change("DELSLOTSRANGE", &table->outbid, &table->assigned);
@@ -142,7 +141,7 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
     KW_MODULE_ASSERT(!(kw_fenced && paused));
     if (kw_fenced || (paused && now_ms < drop_ms)) return;
     kw_fenced = true;
-    counts.fences++;
+    kw_fence_count++;
     rm.Log(kw_context, "warning",
            "This primary has no lease, so it rejects commands with keys. It needs its in-sync replicas or the metadata "
            "service. Run `keyway-cli status` for details.");
@@ -163,7 +162,7 @@ void kw_fence_lift(bool replica) {
     if (dropped) kw_lease_file_clear_dropped();
     if (dropped && !replica) kw_settled_slots_update_soon();
     ceded = (kw_slot_set){0};
-    counts.restores += dropped && !replica;
+    kw_fence_restores += dropped && !replica;
     if (kw_fenced && !replica) rm.Log(kw_context, "notice", "This primary serves its slots again.");
     kw_fenced = is_silent = false;
     ignore_bus(false);
@@ -209,10 +208,6 @@ void kw_fence_on_loading(void) {
         ceded.bits[i] |= table.assigned.bits[i];
     }
     (void)kw_node_table_change("DELSLOTSRANGE", &table.assigned, &table.own);
-}
-
-kw_fence_counts kw_fence_count(void) {
-    return counts;
 }
 
 int kw_unleased_command(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {

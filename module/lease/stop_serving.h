@@ -5,12 +5,9 @@
 
 extern bool kw_fenced; /* the filter must reject commands that use keys; only stop_serving.c changes it */
 
-typedef struct {
-    long long fences;   /* how often this process has rejected clients for lack of a lease */
-    long long restores; /* how often it has taken dropped slots back */
-} kw_fence_counts;
+extern long long kw_fence_count;    /* how often this process has rejected clients for lack of a lease */
+extern long long kw_fence_restores; /* how often it has taken dropped slots back */
 
-kw_fence_counts kw_fence_count(void);
 /* Fences the node, or keeps it fenced. `after_stall` pauses the clients instead of rejecting their commands. */
 void kw_fence_apply(bool after_stall, uint64_t now_ms);
 /* Fences the node at once if the leader does not know its epoch. A handler of bus messages may call it. */

@@ -58,8 +58,8 @@ typedef struct {
 } kw_rule_member;
 
 typedef struct {
-    bool enabled, started, replica;
-    uint64_t serial; /* changes with each grant, so that a delayed one has no effect */
+    bool enabled, started, replica; /* a restarted primary that waits for the leader has not `started` */
+    uint64_t serial;                /* changes with each grant, so that a delayed one has no effect */
     uint64_t ran_ms, woke_ms;
 
     kw_node_id self;
