@@ -503,3 +503,9 @@ void kw_control_link_close(struct kw_control_link *link, void (*closed)(void *ct
     disconnect(link);
     pending_fail_all(link);
 }
+
+void kw_control_link_drop(struct kw_control_link **link) {
+    struct kw_control_link *dropped = *link;
+    *link = NULL;
+    if (dropped) kw_control_link_close(dropped, NULL, NULL);
+}

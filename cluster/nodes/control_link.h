@@ -84,3 +84,5 @@ int kw_control_link_fd(const struct kw_control_link *link);
  * (may be NULL) runs from the loop after the link is freed.
  */
 void kw_control_link_close(struct kw_control_link *link, void (*closed)(void *ctx), void *ctx);
+/* Sets `*link` to NULL, and then closes the link, if there was one. */
+void kw_control_link_drop(struct kw_control_link **link);

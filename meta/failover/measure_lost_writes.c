@@ -58,18 +58,12 @@ static void on_timer_closed(uv_handle_t *timer) {
     kw_free(timer->data);
 }
 
-static void disconnect(struct peer *peer) {
-    struct kw_control_link *link = peer->link;
-    peer->link = NULL;
-    if (link) kw_control_link_close(link, NULL, NULL);
-}
-
 /* Stops polling. The result is still reported. */
 static void finish(struct loss_case *item) {
     item->finished = true;
     uv_timer_stop(&item->poll_timer);
-    disconnect(&item->old);
-    disconnect(&item->successor);
+    kw_control_link_drop(&item->old.link);
+    kw_control_link_drop(&item->successor.link);
 }
 
 static void remove_case(struct loss_case *item) {
@@ -203,9 +197,7 @@ void kw_lost_writes_track(struct kw_failover *failover, const struct kw_map_node
         if (strcmp(older->id, from->id) == 0 || count >= CASES_MAX) remove_case(older);
         older = next;
     }
-    item->failover = failover;
-    item->last = *last;
-    item->replaced_ms = kw_clock_ms();
+    *item = (struct loss_case){.failover = failover, .last = *last, .replaced_ms = kw_clock_ms()};
     time_t now = (time_t)(kw_clock_wall_us() / 1000000);
     struct tm utc;
     if (gmtime_r(&now, &utc)) strftime(item->replaced_at, sizeof(item->replaced_at), "%Y-%m-%dT%H:%M:%SZ", &utc);

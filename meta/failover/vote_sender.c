@@ -16,18 +16,13 @@ struct kw_reporter {
     char self_id[24]; /* in decimal */
 };
 
-static void disconnect(struct kw_reporter *reporter) {
-    if (reporter->link) kw_control_link_close(reporter->link, NULL, NULL);
-    reporter->link = NULL;
-}
-
 void kw_reporter_follow(struct kw_reporter *reporter) {
     struct kw_raft_address leader;
     uint64_t id = kw_raft_node_leader(reporter->raft_node, &leader);
     bool wanted = id && kw_raft_node_role(reporter->raft_node) != KW_ROLE_LEADER;
     bool same = reporter->link && leader.port == reporter->to.port && strcmp(leader.host, reporter->to.host) == 0;
     if (wanted && same) return;
-    disconnect(reporter);
+    kw_control_link_drop(&reporter->link);
     if (!wanted) return;
     reporter->to = leader;
     struct kw_control_link_options options = {
@@ -47,15 +42,13 @@ struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_n
     struct kw_reporter *reporter = kw_calloc(1, sizeof(*reporter));
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(raft_node, &stats);
-    reporter->loop = loop;
-    reporter->raft_node = raft_node;
+    *reporter = (struct kw_reporter){.loop = loop, .raft_node = raft_node, .auth.password = secret};
     snprintf(reporter->self_id, sizeof(reporter->self_id), "%llu", (unsigned long long)stats.id);
-    reporter->auth = (struct kw_control_link_auth){.password = secret};
     kw_reporter_follow(reporter);
     return reporter;
 }
 
 void kw_reporter_free(struct kw_reporter *reporter) {
-    disconnect(reporter);
+    kw_control_link_drop(&reporter->link);
     kw_free(reporter);
 }

@@ -51,11 +51,7 @@ static struct kw_control_link *new_link(struct kw_migration *mig, const struct k
 static void disconnect(struct kw_migration_peer *peer) {
     if (peer->link) kw_control_link_close(peer->link, NULL, NULL);
     peer->link = NULL;
-    for (unsigned i = 0; i < KW_MIGRATION_LANES; i++) {
-        struct kw_control_link *lane = peer->lanes[i];
-        peer->lanes[i] = NULL;
-        if (lane) kw_control_link_close(lane, NULL, NULL);
-    }
+    for (unsigned i = 0; i < KW_MIGRATION_LANES; i++) kw_control_link_drop(&peer->lanes[i]);
 }
 
 /* Fails the commands in flight, without waiting for their timeout. */

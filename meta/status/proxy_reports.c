@@ -113,17 +113,12 @@ static void fetch(void *ctx) {
         peer->fetching = kw_control_link_command(peer->link, on_fetched, peer, KW_ARRAY_LEN(argv), argv, NULL) == 0;
 }
 
-static void disconnect(struct peer *peer) {
-    if (peer->link) kw_control_link_close(peer->link, NULL, NULL);
-    peer->link = NULL;
-}
-
 static void fetch_from(struct kw_api *api, struct peer *peer, const struct kw_raft_address *address) {
     if (peer->link && peer->address.port == address->port && strcmp(peer->address.host, address->host) == 0) {
         fetch(peer);
         return;
     }
-    disconnect(peer);
+    kw_control_link_drop(&peer->link);
     state_of(api)->auth.password = api->options.settings->secret;
     struct kw_control_link_options options = {.host = address->host,
                                               .port = address->port,
@@ -200,7 +195,7 @@ void kw_api_reports_json(const struct kw_api *api, struct kw_str *json) {
 
 static void deactivate(struct kw_api *api) {
     struct reports *all = state_of(api);
-    for (size_t i = 0; i < KW_ARRAY_LEN(all->peers); i++) disconnect(&all->peers[i]);
+    for (size_t i = 0; i < KW_ARRAY_LEN(all->peers); i++) kw_control_link_drop(&all->peers[i].link);
     expire_reports(api, 0);
     kw_table_deinit(&all->by_proxy);
     *all = (struct reports){.culprit = all->culprit};
