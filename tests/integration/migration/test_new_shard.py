@@ -14,6 +14,7 @@ from meta_harness import SECRET, MetaCluster, pairs
 from migration_harness import forbid_atomic_migration
 
 KEYS = ["{a}%d" % i for i in range(5000)]
+MEET = 2  # a type of message on the cluster bus
 
 
 def next_bus_message(node):
@@ -51,6 +52,28 @@ class Joining(unittest.TestCase):
             bus.recv(1)
         self.assertEqual(primary("ROLE")[0], b"master")  # only Valkey would step down
         self.assertGreater(int(re.search(rb"cluster_my_epoch:(\d+)", primary("CLUSTER", "INFO"))[1]), 100)
+
+    def test_it_is_demoted_while_a_replica_joins(self):
+        cluster = harness.Cluster(1)
+        self.addCleanup(cluster.stop)
+        meta = MetaCluster(1)
+        self.addCleanup(meta.close)
+        meta.attach(cluster)
+        primary, replica = nodes = [harness.Server(config=cluster.nodes[0].config, cluster=True).start() for _ in range(2)]
+        cluster.nodes += nodes
+        add_empty_shard(meta.leader(), primary, [])
+        meets = primary.calls("cluster|meet")
+        replica("DEBUG", "DROP-CLUSTER-PACKET-FILTER", MEET)  # no node can finish a handshake with it
+        argv = [harness.bin_path("keyway-cli"), "node", "add", replica.addr, "--replica-of", primary.addr, "--meta", meta.leader().addr]
+        cli = self.enterContext(subprocess.Popen(argv, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, stderr=subprocess.PIPE, text=True))
+        self.addCleanup(cli.kill)
+        wait_until(lambda: primary.calls("cluster|meet") > meets, 30, "the replica to start joining")
+        primary("CLUSTER", "REPLICATE", cluster.nodes[0].id)
+        replica("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1)
+        for node in (cluster.nodes[0], primary):
+            replica("CLUSTER", "MEET", harness.HOST, node.port, node.bus_port)
+        self.assertIn("Node %s is no longer a primary" % primary.addr, cli.communicate(timeout=60)[1])
+        self.assertEqual((cli.returncode, replica("ROLE")[0]), (1, b"master"))
 
 
 class Base(unittest.TestCase):
