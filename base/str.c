@@ -33,6 +33,11 @@ void kw_str_append(struct kw_str *str, const void *bytes, size_t len) {
     str->data[str->len] = '\0';
 }
 
+void kw_str_set(struct kw_str *str, const void *bytes, size_t len) {
+    kw_str_clear(str);
+    kw_str_append(str, bytes, len);
+}
+
 void kw_str_append_text(struct kw_str *str, const char *text) {
     kw_str_append(str, text, strlen(text));
 }

@@ -14,8 +14,9 @@ struct kw_str {
     size_t cap;
 };
 
-void kw_str_deinit(struct kw_str *str); /* frees the memory; leaves an empty string */
-void kw_str_clear(struct kw_str *str);  /* empties the string; keeps the memory */
+void kw_str_deinit(struct kw_str *str);                             /* frees the memory; leaves an empty string */
+void kw_str_clear(struct kw_str *str);                              /* empties the string; keeps the memory */
+void kw_str_set(struct kw_str *str, const void *bytes, size_t len); /* replaces the contents */
 void kw_str_append(struct kw_str *str, const void *bytes, size_t len);
 void kw_str_append_text(struct kw_str *str, const char *text);
 void kw_str_printf(struct kw_str *str, const char *fmt, ...) KW_PRINTF(2, 3);

@@ -202,8 +202,7 @@ static void append_piece(void *ctx, const void *bytes, size_t len) {
 }
 
 void kw_rdb_read_string(struct kw_rdb *rdb, struct kw_str *out) {
-    kw_str_clear(out);
-    kw_str_append(out, "", 0);
+    kw_str_set(out, "", 0);
     if (kw_rdb_string(rdb, append_piece, out) > READ_STRING_MAX) kw_rdb_fail(rdb, "a key or element exceeds 1 GB");
 }
 

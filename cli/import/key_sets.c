@@ -174,8 +174,7 @@ struct kw_import_key *kw_import_track(const struct kw_import_key *key) {
 
 struct kw_import_key *kw_import_find_tracked(struct kw_import *import, unsigned database, struct kw_arg name) {
     struct kw_str *id = &import->job->scratch;
-    kw_str_clear(id);
-    kw_str_append(id, &(char){(char)database}, 1);
+    kw_str_set(id, &(char){(char)database}, 1);
     kw_str_append(id, name.data, name.len);
     struct kw_import_key *key = find(&import->job->tracked, id->data, id->len);
     return key != NULL && key->source == import && key->database == database ? key : NULL;

@@ -88,8 +88,7 @@ static struct prefix *prefix_of(struct scan *scan, struct kw_arg key) {
 /* Returns true if it has replaced `key`. */
 static bool keep_larger(struct key *key, struct kw_arg name, unsigned node, long long bytes) {
     if (bytes <= key->bytes) return false;
-    kw_str_clear(&key->name);
-    kw_str_append(&key->name, name.data, name.len);
+    kw_str_set(&key->name, name.data, name.len);
     key->node = node;
     key->bytes = bytes;
     return true;

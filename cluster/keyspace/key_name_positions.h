@@ -39,7 +39,8 @@ static inline bool kw_name_rule_maps_reply(enum kw_name_rule rule) {
     return rule == KW_NAMES_FIRST || rule == KW_NAMES_STREAMS || rule == KW_NAMES_TRANSACTION;
 }
 
-/* Returns true for EVAL, EVALSHA, FCALL and their _RO forms. */
-static inline bool kw_name_rule_runs_script(enum kw_name_rule rule) {
+/* Returns true for EVAL, EVALSHA, FCALL and their _RO forms. `cmd` may be NULL. */
+static inline bool kw_command_runs_script(const struct kw_command *cmd) {
+    enum kw_name_rule rule = cmd ? kw_name_rule(cmd) : KW_NAMES_NONE;
     return rule == KW_NAMES_SCRIPT || rule == KW_NAMES_FUNCTION;
 }

@@ -125,8 +125,7 @@ static void resolve_last_id(struct stream *stream, const char *reply_data, size_
     struct kw_resp_reader reader = kw_resp_reader_over(reply_data, len);
     bool is_empty = kw_resp_take_array(&reader) == 0;
     struct kw_arg id = !is_empty && kw_resp_take_array(&reader) ? kw_resp_take_string(&reader) : kw_arg_of("0");
-    kw_str_clear(&stream->id);
-    kw_str_append(&stream->id, id.data, id.len);
+    kw_str_set(&stream->id, id.data, id.len);
 }
 
 bool kw_streams_on_reply(struct kw_streams *streams, size_t nth, const char *reply_data, size_t len) {

@@ -34,8 +34,7 @@ bool kw_txn_is_transient_error(const char *reply, size_t len) {
 }
 
 static void set_text(struct kw_str *str, struct kw_arg text) {
-    kw_str_clear(str);
-    kw_str_append(str, text.data, text.len);
+    kw_str_set(str, text.data, text.len);
 }
 
 static enum kw_txn_status parse_status(struct kw_arg token) {

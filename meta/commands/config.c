@@ -114,11 +114,6 @@ static bool matches_any(const struct kw_api_call *call, const struct kw_ptable_i
     return false;
 }
 
-static int by_key(const void *a, const void *b) {
-    const struct kw_ptable_item *one = a, *two = b;
-    return kw_bytes_compare(one->key, one->key_len, two->key, two->key_len);
-}
-
 static bool is_literal(const struct kw_arg *pattern) {
     for (size_t i = 0; i < pattern->len; i++) {
         if (strchr("*?[\\", pattern->data[i])) return false; /* also for NUL, which the glob path handles */
@@ -137,7 +132,7 @@ static void handle_cluster_config_get(struct kw_api_call *call) {
         while (count < capacity && kw_ptable_next(table, &cursor, &items[count]))
             count += matches_any(call, &items[count]);
     }
-    if (count) qsort(items, count, sizeof(*items), by_key);
+    if (count) qsort(items, count, sizeof(*items), kw_ptable_compare_items);
     kw_str_resp_map(call->out, call->resp, count);
     for (size_t i = 0; i < count; i++) {
         kw_str_resp_bulk(call->out, items[i].key, items[i].key_len);

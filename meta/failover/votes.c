@@ -32,8 +32,7 @@ struct kw_vote *kw_votes_record(struct kw_votes *votes, uint64_t voter, const ch
     struct kw_vote *to = entry_for(votes, voter);
     *to = (struct kw_vote){.voter = voter, .at_ms = now_ms, .text = to->text, .problem = to->problem};
     kw_str_clear(&to->problem);
-    kw_str_clear(&to->text);
-    kw_str_append(&to->text, text, len);
+    kw_str_set(&to->text, text, len);
     return to;
 }
 

@@ -100,11 +100,6 @@ bool kw_family_round_accept(struct kw_family_shard *shard, const redisReply *rep
     return false;
 }
 
-static void set_text(struct kw_str *str, const char *text, size_t len) {
-    kw_str_clear(str);
-    kw_str_append(str, text, len);
-}
-
 /* `sizes` has the new slot and the size of each key that the node has found since its last reply. */
 static void add_incoming(struct kw_family_round *round, struct kw_arg sizes) {
     uint64_t slot, bytes;
@@ -130,8 +125,8 @@ static void on_reply(void *ctx, const redisReply *reply) {
     if (fields[CONFLICT]->len)
         snprintf(shard->round->conflict, sizeof(shard->round->conflict), "%s", fields[CONFLICT]->str);
     add_incoming(shard->round, (struct kw_arg){fields[SIZES]->str, fields[SIZES]->len});
-    set_text(&shard->round_id, fields[ROUND_ID]->str, fields[ROUND_ID]->len);
-    set_text(&shard->targets, fields[TARGETS]->str, fields[TARGETS]->len);
+    kw_str_set(&shard->round_id, fields[ROUND_ID]->str, fields[ROUND_ID]->len);
+    kw_str_set(&shard->targets, fields[TARGETS]->str, fields[TARGETS]->len);
 }
 
 static void on_position(void *ctx, const redisReply *reply) {
@@ -213,7 +208,7 @@ static bool sends_to(const struct kw_family_shard *source, const struct kw_famil
 }
 
 static void count_applied(struct kw_family_shard *source) {
-    if (--source->unapplied == 0) set_text(&source->ack, source->next_ack.data, source->next_ack.len);
+    if (--source->unapplied == 0) kw_str_set(&source->ack, source->next_ack.data, source->next_ack.len);
 }
 
 /* A part that has not arrived yet leaves its source's acknowledgment as it is, so the round is repeated. */
@@ -235,7 +230,7 @@ static void on_applied(void *ctx, const redisReply *reply) {
 void kw_family_round_apply(struct kw_family_round *round, const struct kw_node_command *prefix) {
     struct kw_family_shard *end = round->shards + round->count;
     for (struct kw_family_shard *source = round->shards; source < end; source++) {
-        set_text(&source->next_ack, source->round_id.data, source->round_id.len);
+        kw_str_set(&source->next_ack, source->round_id.data, source->round_id.len);
         source->unapplied = 1;
         for (const struct kw_family_shard *target = round->shards; target < end; target++)
             source->unapplied += sends_to(source, target);

@@ -92,8 +92,7 @@ static bool on_applied(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_parts *parts = &mig->parts;
     if (!kw_migration_check_reply(mig, reply) || reply->type != REDIS_REPLY_STRING) return mig->is_late;
     record_work(mig);
-    kw_str_clear(&parts->ack);
-    kw_str_append(&parts->ack, reply->str, reply->len);
+    kw_str_set(&parts->ack, reply->str, reply->len);
     parts->has_ack = true;
     if (!parts->sent_id[0] || strcmp(reply->str, parts->sent_id) != 0) return true;
     mig->stall = (struct kw_migration_stall){0};

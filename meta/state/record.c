@@ -245,8 +245,7 @@ static uint32_t entry_checksum(const unsigned char *entry, size_t body) {
 }
 
 void kw_entry_begin(struct kw_str *entry, uint64_t time_ms) {
-    kw_str_clear(entry);
-    kw_str_append(entry, entry_magic, sizeof(entry_magic));
+    kw_str_set(entry, entry_magic, sizeof(entry_magic));
     kw_str_append_number(entry, 2, ENTRY_FORMAT);
     kw_str_append_number(entry, 8, 0); /* length and count, filled in later */
     kw_str_append_number(entry, 4, 0); /* the checksum */

@@ -54,7 +54,7 @@ bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, si
     char *names = session->pipeline.ns ? kw_names_restore_args(cmd, argv, argc) : NULL;
     struct kw_verdict verdict = {KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0};
     /* A queued script has the old permissions in its ACL preamble, so it stays denied. */
-    if (!session->user->restricts_scripts || !kw_name_rule_runs_script(kw_name_rule(cmd))) {
+    if (!session->user->restricts_scripts || !kw_command_runs_script(cmd)) {
         verdict = kw_user_check(session->user, session->pipeline.database, cmd, argv, argc);
     }
     /* A queued command does not record its database, so new database rules cannot be applied to it. */

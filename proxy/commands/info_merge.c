@@ -459,8 +459,7 @@ void kw_info_merge_set_section(struct kw_info_merge *merge, const char *section,
     for (size_t i = header + 1; i < end; i++) line_free(&merge->lines[i]);
     memmove(&merge->lines[header + 1], &merge->lines[end], (merge->count - end) * sizeof(*merge->lines));
     merge->count -= end - header - 1;
-    kw_str_clear(&merge->lines[header].value);
-    kw_str_append(&merge->lines[header].value, lines->data, lines->len);
+    kw_str_set(&merge->lines[header].value, lines->data, lines->len);
 }
 
 /* ---- Derived fields. */

@@ -117,13 +117,9 @@ static void copy_name(char out[NAME_SIZE], struct kw_arg name) {
     out[len] = '\0';
 }
 
-static bool runs_script(const struct kw_command *cmd) {
-    return cmd && kw_name_rule_runs_script(kw_name_rule(cmd));
-}
-
 /* Returns the position of the first key, or 0. The last arguments may be missing. */
 static size_t first_key(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    if (runs_script(cmd)) return argc > 3 && !kw_arg_equals(argv[2], "0") ? 3 : 0;
+    if (kw_command_runs_script(cmd)) return argc > 3 && !kw_arg_equals(argv[2], "0") ? 3 : 0;
     if (cmd->first_key > 0) return (size_t)cmd->first_key < argc ? (size_t)cmd->first_key : 0;
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
@@ -135,7 +131,8 @@ static size_t first_key(const struct kw_command *cmd, const struct kw_arg *argv,
 /* Fills in what the arguments tell. Reads only those of their bytes that a node logs. */
 static struct kw_execution_id identify(struct origin *origin, const struct kw_arg *full, size_t argc) {
     KW_ASSERT(argc > 0 && argc <= KW_EXECUTION_ARGS);
-    if (argc > KW_WRAPPED_CALL_ARG + 2 && runs_script(kw_command_resolve((struct kw_arg[]){logged_part(full[0])}, 1)) &&
+    if (argc > KW_WRAPPED_CALL_ARG + 2 &&
+        kw_command_runs_script(kw_command_resolve((struct kw_arg[]){logged_part(full[0])}, 1)) &&
         (kw_arg_is(&full[KW_WRAPPED_CALL_ARG], "evalsha") || kw_arg_is(&full[KW_WRAPPED_CALL_ARG], "evalsha_ro"))) {
         full += KW_WRAPPED_CALL_ARG;
         argc -= KW_WRAPPED_CALL_ARG;
@@ -145,7 +142,7 @@ static struct kw_execution_id identify(struct origin *origin, const struct kw_ar
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     *origin = (struct origin){.cmd = cmd};
     if (!cmd) return (struct kw_execution_id){0};
-    bool is_script = runs_script(cmd) && argc > 1;
+    bool is_script = kw_command_runs_script(cmd) && argc > 1;
     origin->operation = hash_of(is_script ? full[1] : kw_arg_of(cmd->name));
     if (is_script && cmd->traits & KW_TRAIT_SCRIPT_TEXT)
         kw_script_title(argv[1].data, argv[1].len, origin->title);

@@ -76,16 +76,11 @@ static int take_frame(struct kw_worker *worker, struct kw_request *req, const st
     return 0;
 }
 
-static void fail_out_of_memory(struct kw_session *session, struct kw_request *req) {
-    kw_request_reply_error(session->worker, req, "ERR out of memory");
-    kw_request_complete(session->worker, req);
-}
-
 void kw_command_send(struct kw_session *session, struct kw_request *req, const struct kw_str *frame) {
     if (frame->len < KW_REF_MIN) {
         kw_dispatch_new(&session->pipeline, req, frame->data, frame->len);
     } else if (kw_request_copy_frame(session->worker, req, frame->data, frame->len)) {
-        fail_out_of_memory(session, req);
+        kw_request_fail_out_of_memory(session->worker, req);
     } else {
         kw_dispatch_new(&session->pipeline, req, NULL, 0);
     }
@@ -156,7 +151,7 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
         }
     } else if (KW_UNLIKELY(len >= KW_REF_MIN || frame->big_count > 0)) {
         if (take_frame(worker, req, frame)) {
-            fail_out_of_memory(session, req);
+            kw_request_fail_out_of_memory(session->worker, req);
             return;
         }
         bytes = NULL;
@@ -532,7 +527,7 @@ static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
     if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
     req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
     if (kw_request_copy_frame(worker, req, key->data, key->len)) {
-        fail_out_of_memory(session, req);
+        kw_request_fail_out_of_memory(session->worker, req);
         return true; /* an upload without a request is discarded; buffering it would produce a second reply */
     }
     session->pipeline.hold = true;

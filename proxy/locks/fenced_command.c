@@ -89,10 +89,6 @@ static void append_script(struct rewrite *rewrite, const struct kw_command *cmd,
     kw_str_deinit(&checked);
 }
 
-static bool runs_script(const struct kw_command *cmd) {
-    return kw_name_rule_runs_script(kw_name_rule(cmd));
-}
-
 /* Returns true if the command may have side effects. */
 static bool needs_check(const struct kw_command *cmd) {
     return !(cmd->flags & KW_CMD_READONLY) && cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE | KW_CMD_NOSCRIPT);
@@ -100,7 +96,8 @@ static bool needs_check(const struct kw_command *cmd) {
 
 /* Returns why the command cannot be wrapped in the fencing check, or NULL if it can. */
 static const char *wrap_error(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    if (runs_script(cmd)) return kw_script_numkeys_is_valid(&argv[2], argc) ? NULL : "its number of keys is invalid";
+    if (kw_command_runs_script(cmd))
+        return kw_script_numkeys_is_valid(&argv[2], argc) ? NULL : "its number of keys is invalid";
     if (argc > ARGS_MAX) return "it has too many arguments";
     return cmd->flags & KW_CMD_NOSCRIPT || !kw_client_user_allows(cmd) ? "it is not allowed in scripts" : NULL;
 }
@@ -122,7 +119,7 @@ bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence,
         } else if (problem) {
             kw_str_printf(reason, "'%s' cannot be fenced: %s", cmd->name, problem);
         } else {
-            (runs_script(cmd) ? append_script : append_command)(&rewrite, cmd, argv, argc);
+            (kw_command_runs_script(cmd) ? append_script : append_command)(&rewrite, cmd, argv, argc);
         }
     }
     kw_free(argv);
@@ -175,7 +172,8 @@ static const char *slot_error(const struct kw_call *call, const struct kw_plan *
     if (plan->kind == KW_PLAN_EXCLUSIVE) return "blocking commands and WATCH are not supported";
     if (plan->kind != KW_PLAN_FORWARD || plan->slot < 0) return "it has no key";
     /* With a hash tag, a script's other keys are assumed to have the same tag. A learned tag promises nothing. */
-    struct kw_arg first_key = runs_script(call->cmd) ? kw_patterns_strip_learned(call->argv[3]) : kw_arg_of("");
+    struct kw_arg first_key =
+        kw_command_runs_script(call->cmd) ? kw_patterns_strip_learned(call->argv[3]) : kw_arg_of("");
     if (!kw_slot_has_tag(first_key.data, first_key.len) && kw_cross_slot_may_leave_slot(call))
         return "it may use keys in other slots. Declare all its keys, and give them a common hash tag.";
     return kw_client_user_allows(call->cmd) ? NULL : "it is not allowed in scripts";
@@ -207,7 +205,7 @@ const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, 
         kw_planner_unknown_error(error, inner_argv, inner_argc);
     } else if (!kw_command_arity_ok(inner, inner_argc)) {
         kw_planner_arity_error(error, inner);
-    } else if (inner->flags & KW_CMD_NOSCRIPT && !(inner->flags & KW_CMD_BLOCKING) && !runs_script(inner)) {
+    } else if (inner->flags & KW_CMD_NOSCRIPT && !(inner->flags & KW_CMD_BLOCKING) && !kw_command_runs_script(inner)) {
         kw_str_resp_error(error, "ERR '%s' cannot be fenced: it is not allowed in scripts", inner->name);
     } else if (!kw_worker_leader(worker)) {
         kw_str_resp_error(error, "ERR No metadata service is configured, and FENCED requires one. Set 'meta-nodes'.");

@@ -133,8 +133,7 @@ static void on_shard_registry(void *ctx, int err, const char *reply, size_t len)
     struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
     struct kw_arg registry = kw_resp_take_string(&reader); /* empty if there is none */
     uv_mutex_lock(&sync->lock);
-    kw_str_clear(&sync->shard_registry);
-    kw_str_append(&sync->shard_registry, registry.data, registry.len);
+    kw_str_set(&sync->shard_registry, registry.data, registry.len);
     uv_mutex_unlock(&sync->lock);
 }
 

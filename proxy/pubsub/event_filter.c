@@ -111,8 +111,7 @@ void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *m
     }
     filter->end_deadline_us = now_us + MARKER_TIMEOUT_US;
     if (kw_arg_equals(verb, "defer")) { /* it can occur inside a "mute" or an "as" */
-        kw_str_clear(&filter->deferred);
-        kw_str_append(&filter->deferred, operand.data, operand.len);
+        kw_str_set(&filter->deferred, operand.data, operand.len);
         return;
     }
     end_marker(filter);

@@ -266,3 +266,8 @@ KW_NOINLINE void kw_request_emit_ready(struct kw_pipeline *pipeline) {
     }
     kw_pipeline_wake(pipeline);
 }
+
+void kw_request_fail_out_of_memory(struct kw_worker *worker, struct kw_request *req) {
+    kw_request_reply_error(worker, req, "ERR out of memory");
+    kw_request_complete(worker, req);
+}

@@ -14,6 +14,7 @@ void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req);
  * earlier ones. The request is freed now or later.
  */
 void kw_request_complete(struct kw_worker *worker, struct kw_request *req);
+void kw_request_fail_out_of_memory(struct kw_worker *worker, struct kw_request *req); /* also completes it */
 /* The same function, compiled into its caller. Use it only for the replies of nodes. */
 void kw_request_complete_inline(struct kw_worker *worker, struct kw_request *req);
 

@@ -149,10 +149,6 @@ static void map_first(struct pass *pass) {
 
 /* Emits the matching names. They are buffered because the header needs their count. */
 static void match_names(struct pass *pass, const struct kw_arg *pattern) {
-    if (pattern->len == 1 && pattern->data[0] == '*') { /* also the empty name, which matches no other pattern */
-        move_element(pass);
-        return;
-    }
     long long count = kw_take_header(pass->worker, pass->from, '*');
     struct kw_outq before = pass->to;
     size_t left = 0;
@@ -172,23 +168,16 @@ static void match_names(struct pass *pass, const struct kw_arg *pattern) {
     kw_outq_splice(&pass->to, &names);
 }
 
-/* Returns the pattern after the last MATCH, or NULL. */
-static const struct kw_arg *scan_pattern(const struct kw_arg *argv, size_t count) {
-    const struct kw_arg *pattern = NULL;
-    for (size_t i = 2; i + 1 < count; i += 2) {
-        if (kw_arg_is(&argv[i], "match")) pattern = &argv[i + 1];
-    }
-    return pattern;
-}
-
 static void map_database_script(struct pass *pass, const struct kw_arg *argv, size_t count) {
     bool scan = kw_arg_is(&argv[0], "scan"), keys = kw_arg_is(&argv[0], "keys") && count == 2;
-    const struct kw_arg *pattern = scan ? scan_pattern(argv, count) : keys ? &argv[1] : NULL;
+    const struct kw_arg *pattern = keys ? &argv[1] : NULL;
+    for (size_t i = 2; scan && i + 1 < count; i += 2)
+        if (kw_arg_is(&argv[i], "match")) pattern = &argv[i + 1]; /* the last one counts */
     if (scan && pattern) {
         if (move_header(pass) != 2) return;
         move_element(pass);
     }
-    if (pattern)
+    if (pattern && !kw_arg_equals(*pattern, "*")) /* only that pattern matches the empty name */
         match_names(pass, pattern);
     else
         move_element(pass);

@@ -43,11 +43,6 @@ static struct kw_request *part_new(struct kw_pipeline *pipeline, struct kw_reque
     return part;
 }
 
-static void fail_part(struct kw_pipeline *pipeline, struct kw_request *part) {
-    kw_request_reply_error(pipeline->worker, part, "ERR out of memory");
-    kw_request_complete(pipeline->worker, part);
-}
-
 /* Sends a part that consists of part->frame.rest, followed by `bytes`. */
 static void send_part(struct kw_pipeline *pipeline, struct kw_request *part, const char *bytes, size_t len) {
     struct kw_pool *pool = pipeline->worker->pool;
@@ -61,7 +56,7 @@ static void send_part(struct kw_pipeline *pipeline, struct kw_request *part, con
     } else if (frame->rest.bytes && kw_outq_copy_try(&frame->rest, pool, bytes, len, len)) {
         kw_dispatch_new(pipeline, part, NULL, 0);
     } else {
-        fail_part(pipeline, part);
+        kw_request_fail_out_of_memory(pipeline->worker, part);
     }
 }
 
@@ -116,7 +111,7 @@ static void send_parts(struct kw_request *parent, unsigned ns, const struct kw_p
         if (ok) {
             send_part(pipeline, part, text.data, text.len);
         } else {
-            fail_part(pipeline, part);
+            kw_request_fail_out_of_memory(pipeline->worker, part);
         }
     }
     kw_str_deinit(&worker->scratch);

@@ -39,7 +39,7 @@ bool kw_script_reject_busy(struct kw_call *call) {
 }
 
 static bool may_use_undeclared_keys(const struct kw_call *call) {
-    return kw_name_rule_runs_script(kw_name_rule(call->cmd)) &&
+    return kw_command_runs_script(call->cmd) &&
            (!call->script || call->plan.flags & KW_SCRIPT_UNDECLARED_KEYS || call->plan.may_leave_slot);
 }
 

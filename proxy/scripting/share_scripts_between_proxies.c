@@ -510,7 +510,7 @@ static enum kw_script_readiness prepare_subcommand(struct kw_session *session, c
 enum kw_script_readiness kw_script_registry_prepare(struct kw_call *call) {
     struct kw_session *session = call->session;
     kw_script_cache_trim(session->worker->scripts.cache);
-    if (kw_name_rule_runs_script(kw_name_rule(call->cmd))) return prepare_call(call);
+    if (kw_command_runs_script(call->cmd)) return prepare_call(call);
     if (!session->transaction) return prepare_subcommand(session, call->cmd, call->argv, call->argc);
     if (call->cmd->traits & KW_TRAIT_SCRIPT_LOAD && call->argc == 3)
         note_queued(session->transaction, kw_script_of_text(session->worker->scripts.cache, call->argv[2]));

@@ -182,10 +182,6 @@ bool kw_reads_is_writing(const struct kw_tracker *tracker, struct kw_arg key) {
     return !(req->cmd->flags & KW_CMD_READONLY) && !pipeline->blocked && !tracker->after_reply && has_key(req, key);
 }
 
-static bool is_script(const struct kw_command *cmd) {
-    return kw_name_rule_runs_script(kw_name_rule(cmd));
-}
-
 static bool may_read(const struct kw_request *req) {
     return req->cmd->flags & KW_CMD_READONLY || req->flags & KW_REQF_RUNS_SCRIPTS || req->skip_total;
 }
@@ -289,7 +285,7 @@ static void report_writes(struct kw_tracking_feed *feed, const struct kw_request
     const struct kw_tracker *writer = req->pipeline ? kw_tracker_of(kw_session_of(req->pipeline)) : NULL;
     bool has_unknown_keys = !req->cmd; /* it has timed out */
     for (struct commands at = {.rest = kw_frame_chunk(&req->frame)}; next_command(&at);) {
-        if (at.cmd->flags & KW_CMD_WRITE || is_script(at.cmd))
+        if (at.cmd->flags & KW_CMD_WRITE || kw_command_runs_script(at.cmd))
             kw_tracking_on_change(feed, at.keys, at.key_count, writer);
     }
     if (has_unknown_keys) kw_tracking_feed_flush(feed);
@@ -330,8 +326,8 @@ static void finish_reads(struct kw_tracker *tracker, const struct kw_request *re
         at.rest = (struct kw_arg){whole.data, whole.len};
     }
     while (next_command(&at)) {
-        ran_script |= is_script(at.cmd);
-        for (size_t i = 0; i < at.key_count && (at.cmd->flags & KW_CMD_READONLY || is_script(at.cmd)); i++)
+        ran_script |= kw_command_runs_script(at.cmd);
+        for (size_t i = 0; i < at.key_count && (at.cmd->flags & KW_CMD_READONLY || kw_command_runs_script(at.cmd)); i++)
             finish_read(tracker, req, is_covered, at.keys[i]);
     }
     kw_str_deinit(&whole);

@@ -36,10 +36,6 @@
 
 enum { WRAPPED_REQUEST_ARG = 4 }; /* in the call of a wrapped script */
 
-static bool is_script(const struct kw_command *cmd) {
-    return kw_name_rule_runs_script(kw_name_rule(cmd));
-}
-
 /* UNWATCH has nothing to do inside MULTI. */
 static bool is_no_op(const struct kw_command *cmd) {
     return cmd->traits & KW_TRAIT_MULTI_NODE && cmd->flags & KW_CMD_NOSCRIPT;
@@ -47,7 +43,8 @@ static bool is_no_op(const struct kw_command *cmd) {
 
 bool kw_cross_slot_accepts(const struct kw_command *cmd, struct kw_str *error) {
     bool blocks = cmd->serving->how == KW_SERVE_BLOCKING;
-    if (is_script(cmd) || is_no_op(cmd) || (kw_client_user_allows(cmd) && (blocks || !(cmd->flags & KW_CMD_NOSCRIPT))))
+    if (kw_command_runs_script(cmd) || is_no_op(cmd) ||
+        (kw_client_user_allows(cmd) && (blocks || !(cmd->flags & KW_CMD_NOSCRIPT))))
         return true;
     kw_str_resp_error(error,
                       "CROSSSLOT Keys in request don't hash to the same slot, and '%s' cannot run in a cross-slot "
@@ -76,7 +73,7 @@ bool kw_cross_slot_may_leave_slot(const struct kw_call *call) {
     if (!worker->topology && !worker->server->meta_sync) return false;
     if (kw_command_has_sort_patterns(call->cmd, call->argv, call->argc)) return true;
     /* Where the proxy maps the names that it computes, a SORT with patterns has been rewritten as a script. */
-    size_t at = ns && is_script(call->cmd) && !kw_namespace_is_single_slot(ns)
+    size_t at = ns && kw_command_runs_script(call->cmd) && !kw_namespace_is_single_slot(ns)
                     ? kw_db_script_args_start(call->argv, call->argc)
                     : 0;
     return at && (kw_arg_is(&call->argv[at], "sort") || kw_arg_is(&call->argv[at], "sort_ro"));
@@ -184,7 +181,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
     struct kw_script *script =
-        is_script(call->cmd) ? script_of_call(worker->scripts.cache, call->cmd, call->argv[1]) : NULL;
+        kw_command_runs_script(call->cmd) ? script_of_call(worker->scripts.cache, call->cmd, call->argv[1]) : NULL;
     char name[KW_TXN_NAME_SIZE];
     if (!script ||
         kw_script_reach_needs_token(kw_script_profile_reach(&script->profile, call->argv[3]), kw_worker_now_us(worker)))
@@ -276,9 +273,9 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
 
 static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const struct kw_command *cmd,
                         const struct kw_arg *argv, size_t argc) {
-    struct kw_script *script = is_script(cmd) ? script_of_call(worker->scripts.cache, cmd, argv[1]) : NULL;
+    struct kw_script *script = kw_command_runs_script(cmd) ? script_of_call(worker->scripts.cache, cmd, argv[1]) : NULL;
     struct kw_str reply = {0};
-    if (is_script(cmd)) check_call(cmd, argv, argc, script, &reply);
+    if (kw_command_runs_script(cmd)) check_call(cmd, argv, argc, script, &reply);
     if (is_no_op(cmd)) kw_str_resp_simple(&reply, "OK");
     if (reply.len) {
         kw_txn_program_add_reply(&job->program, &(struct kw_arg){reply.data, reply.len});
@@ -322,7 +319,7 @@ static void begin_command(const struct kw_call *call) {
                              .client = new_request(session, call->cmd, call->replicas)};
     save_command(session->worker, job.client, call->argv, call->argc);
     add_command(session->worker, &job, call->cmd, call->argv, call->argc);
-    if (is_script(call->cmd)) { /* for KEYWAY SCRIPTS */
+    if (kw_command_runs_script(call->cmd)) { /* for KEYWAY SCRIPTS */
         job.client->flags |= KW_REQF_SCRIPT;
         job.client->script = kw_script_retain(call->script);
         job.client->sent_us = job.client->start_us;

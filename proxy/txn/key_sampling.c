@@ -119,8 +119,7 @@ static bool on_reported(void *ctx, const char *reply, size_t len) {
     struct kw_advice *advice = ctx;
     if (reply[0] != '*') return true;
     pthread_mutex_lock(&advice->lock);
-    kw_str_clear(&advice->latest);
-    kw_str_append(&advice->latest, reply, len);
+    kw_str_set(&advice->latest, reply, len);
     advice->latest_ms = kw_clock_ms();
     pthread_mutex_unlock(&advice->lock);
     return true;

@@ -424,7 +424,7 @@ static bool check_item(struct loader *l, size_t bucket, const struct item *item,
     return true;
 }
 
-static int by_key(const void *a, const void *b) {
+int kw_ptable_compare_items(const void *a, const void *b) {
     const struct kw_ptable_item *one = a, *other = b;
     return kw_bytes_compare(one->key, one->key_len, other->key, other->key_len);
 }
@@ -437,9 +437,9 @@ static bool check_bucket(struct loader *l, size_t bucket) {
         if (!item_read(&item, page + at, len - at)) return reject(l, "page with inconsistent record lengths");
         if (!check_item(l, bucket, &item, &l->records[count++])) return false;
     }
-    qsort(l->records, count, sizeof(*l->records), by_key);
+    qsort(l->records, count, sizeof(*l->records), kw_ptable_compare_items);
     for (size_t i = 1; i < count; i++) {
-        if (by_key(&l->records[i - 1], &l->records[i]) == 0) return reject(l, "duplicate key");
+        if (kw_ptable_compare_items(&l->records[i - 1], &l->records[i]) == 0) return reject(l, "duplicate key");
     }
     l->items += count;
     l->table->bytes += len;

@@ -27,6 +27,7 @@ struct kw_ptable *kw_ptable_new(void);
 void kw_ptable_free(struct kw_ptable *table); /* accepts NULL; images remain valid */
 
 size_t kw_ptable_count(const struct kw_ptable *table);
+int kw_ptable_compare_items(const void *a, const void *b); /* by key, for qsort() */
 /* Returns the allocated bytes, excluding pages that only images reference. */
 size_t kw_ptable_bytes(const struct kw_ptable *table);
 /* Returns the highest version ever stored, or 0. */

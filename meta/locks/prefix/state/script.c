@@ -129,8 +129,7 @@ static void cache_script(const struct kw_emulation_script *script) {
     if (!run->writable) return;
     struct kw_ptable *scripts = run->writable->tables[KW_META_EMULATION_SCRIPTS];
     struct kw_str *copy = &run->writable->scratch;
-    kw_str_clear(copy);
-    kw_str_append(copy, script->text.data, script->text.len);
+    kw_str_set(copy, script->text.data, script->text.len);
     if (!found) evict_if_full(scripts);
     kw_ptable_put(scripts, script->sha1, KW_SHA1_HEX, copy->data ? copy->data : "", copy->len,
                   kw_meta_next_version(run->writable));
