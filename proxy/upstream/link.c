@@ -562,7 +562,7 @@ static void on_families(struct kw_link *link, struct kw_request *req, const char
     bool differ = !kw_arg_equals(kw_resp_take_string(&reader), kw_families_text(kw_namespace_families()));
     link->families.is_asking = false;
     link->families.are_newer = !reader.failed && differ && serial > own_serial;
-    if (!reader.failed && !link->families.are_newer) link->families.serial = serial;
+    if (!reader.failed) link->families.serial = serial - link->families.are_newer; /* the next reply repeats them */
     if (kw_starts_with(head, len, "-ERR unknown command")) link->families.serial = own_serial; /* no key has moved */
     kw_free(reply);
 }
@@ -582,7 +582,7 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
     bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUN && req->flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
-    if (kw_request_is_listing_part(req) && kw_worker_has_module(link->worker) && kw_link_ask_families(link))
+    if (kw_request_is_listing_part(req) && !kw_worker_lacks_module(link->worker) && kw_link_ask_families(link))
         return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
         kw_confirm_schedule(link, req->start_us, req->replicas);

@@ -449,19 +449,6 @@ class Moves(MovesTest):
         (registration,) = [proxy["id"] for proxy in listed if proxy["address"].endswith(":%d" % partitioned.port)]
         self.meta.leader().keyway("PROXY", "REMOVE", registration)
 
-    @pytest.mark.core
-    def test_a_proxy_that_has_missed_a_change_lists_every_key(self):
-        """Without the metadata service, a proxy keeps its families until a node rejects them."""
-        key = b"bull:mail:1"
-        self.c.ok("HSET", key, "data", 1)
-        listings = {("RANDOMKEY",): key, ("KEYS", "*"): [key], ("KEYS", "bull:mail:*"): [key], ("SCAN", 0, "MATCH", "bull:mail:*", "COUNT", 10**6): [b"0", [key]]}
-        directives = {**self.databases, "workers": 1, "request-timeout": 60000}
-        clients = [self.enterContext(self.start_proxy(directives).client()) for _ in listings]
-        self.assertEqual([c("EXISTS", key) for c in clients], [1] * len(clients))
-        for change in (("LEARN", "bullmq", "bull:mail", "PAUSE", 60000), ("DEL", "bull:mail", "FORCE"), ("SET", "app", "bull:{*}:*", "FORCE"), ("DEL", "app", "FORCE")):
-            self.c.ok("KEYWAY", "FAMILY", *change)
-            self.assertEqual({command: c(*command) for c, command in zip(clients, listings)}, listings, change)
-
     def test_cancel(self):
         self.fill(20000)
         self.assertExit(self.keyway("families", "cancel"), FAILED, "no change")

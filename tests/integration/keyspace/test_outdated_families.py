@@ -1,0 +1,63 @@
+"""Commands on a proxy that has missed a change of the key families. See docs/decisions/0013-families.md."""
+
+import contextlib
+
+import pytest
+
+import harness
+from family_harness import SET, MovesTest
+from harness import wait_until
+
+KEY = b"bull:mail:1"
+CHANGES = (("LEARN", "bullmq", "bull:mail", "PAUSE", 60000), ("DEL", "bull:mail", "FORCE"), ("SET", "app", "bull:{*}:*", "FORCE"), ("DEL", "app", "FORCE"))
+CALL = "return redis.call(unpack(ARGV))"
+
+
+class OutdatedProxy(MovesTest):
+    @contextlib.contextmanager
+    def unmanaged(self, **directives):
+        proxy = self.start_proxy({**self.databases, "workers": 1, "request-timeout": 60000, **directives})
+        with proxy.client() as c:
+            yield c
+        proxy.stop()
+
+    @contextlib.contextmanager
+    def missing(self, change, count=1, **directives):
+        """Yields clients of separate proxies. Without the metadata service, each polls at its start and after a rejection."""
+
+        def polls():
+            return sum(node.calls("kw.families") for node in self.primaries())
+
+        with contextlib.ExitStack() as stack:
+            before = polls()
+            clients = [stack.enter_context(self.unmanaged(**directives)) for _ in range(count)]
+            self.assertEqual([c("DEL", "missing") for c in clients], [0] * count)
+            wait_until(lambda: polls() >= before + count, 30, "the first polls")
+            self.c.ok("KEYWAY", "FAMILY", *change)
+            yield clients
+
+    @pytest.mark.core
+    def test_lists_every_key(self):
+        self.c.ok("HSET", KEY, "data", 1)
+        listings = {("RANDOMKEY",): KEY, ("KEYS", "*"): [KEY], ("KEYS", "bull:mail:*"): [KEY], ("SCAN", 0, "MATCH", "bull:mail:*", "COUNT", 10**6): [b"0", [KEY]]}
+        for change in CHANGES:
+            with self.missing(change, len(listings)) as clients:
+                self.assertEqual({command: c(*command) for c, command in zip(clients, listings)}, listings, change)
+
+    def test_first_command_is_a_listing(self):
+        self.c.ok("HSET", KEY, "data", 1)
+        self.c.ok("KEYWAY", "FAMILY", *CHANGES[0])
+        with self.unmanaged() as c:
+            self.assertEqual(c("KEYS", "bull:mail:*"), [KEY])
+
+    def test_repeated_listing_precedes_later_writes(self):
+        self.c.ok("SET", "old", 1)
+        with self.missing(CHANGES[0]) as (c,):
+            self.assertEqual(c.pipeline([("KEYS", "*"), ("DEL", "old"), ("SET", "new", 1)]), [[b"old"], 1, b"OK"])
+
+    def test_reads_other_keys_from_replicas(self):
+        (replica,) = self.cluster.replicas_of(self.cluster.owner(harness.slot_of("other")))
+        self.c.ok(*SET, "FORCE")
+        with self.missing(CHANGES[0], **{"read-from": "replica"}) as (c,):
+            served = replica.calls("get")
+            wait_until(lambda: c("GET", "other") is None and replica.calls("get") > served, 10, "a read from the replica")
