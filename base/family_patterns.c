@@ -371,3 +371,57 @@ __attribute__((nonnull)) enum kw_key_fate kw_patterns_fate(const struct kw_patte
     *moved = kw_patterns_store_checked(to, before, buffer + stored.len);
     return moved->data ? KW_KEY_MOVES : KW_KEY_REJECTED;
 }
+
+/* ---- Listings */
+
+bool kw_pattern_may_rename(const struct kw_pattern *pattern, struct kw_arg prefix) {
+    size_t at = pattern->before.len;
+    return kw_pattern_growth(pattern) && kw_arg_overlaps(prefix, pattern->before) &&
+           (prefix.len <= at || kw_arg_overlaps((struct kw_arg){prefix.data + at, prefix.len - at}, pattern->tag));
+}
+
+/* Where the patterns can add bytes to a name. */
+struct gaps {
+    bool at_start, has_braces;
+    bool next_to[256]; /* a brace can come before or after this byte */
+};
+
+static void add_gaps(struct gaps *gaps, const struct kw_pattern *pattern) {
+    gaps->at_start |= pattern->flags & KW_PATTERN_LEARNED || !pattern->before.len;
+    if (pattern->flags & KW_PATTERN_LEARNED) return;
+    gaps->has_braces = true;
+    if (pattern->before.len) gaps->next_to[(unsigned char)pattern->before.data[pattern->before.len - 1]] = true;
+    if (pattern->after.len)
+        gaps->next_to[(unsigned char)pattern->after.data[0]] = true;
+    else if (pattern->tag.len)
+        gaps->next_to[(unsigned char)pattern->tag.data[pattern->tag.len - 1]] = true;
+}
+
+/* Allows any text in each gap. The rest of the glob is dropped at a class, an escape, or too many wildcards. */
+static struct kw_arg write_with_gaps(const struct gaps *gaps, struct kw_arg glob, char *buffer) {
+    enum { STARS_MAX = 12 }; /* each one makes matching slower */
+    bool is_open = gaps->at_start;
+    size_t stars = 0, literals = 0;
+    for (const char *at = glob.data; at < glob.data + glob.len && stars < STARS_MAX; at++) {
+        if (*at == '[' || *at == '\\') break;
+        bool is_wildcard = *at == '*' || *at == '?', has_gaps = is_wildcard || gaps->next_to[(unsigned char)*at];
+        if (!is_wildcard && (is_open || has_gaps)) buffer[literals + stars++] = '*';
+        if (!is_wildcard) buffer[stars + literals++] = *at;
+        is_open = has_gaps;
+    }
+    buffer[stars + literals] = '*';
+    return (struct kw_arg){buffer, stars + literals + 1};
+}
+
+struct kw_arg kw_patterns_widen_glob(const struct kw_patterns *patterns, struct kw_arg glob, char *buffer) {
+    struct kw_arg prefix = {glob.data, 0};
+    struct gaps gaps = {0};
+    while (prefix.len < glob.len && !strchr("*?[\\", glob.data[prefix.len])) prefix.len++; /* or up to a NUL */
+    for (size_t i = 0; patterns && i < patterns->count; i++)
+        if (kw_pattern_may_rename(&patterns->list[i], prefix)) add_gaps(&gaps, &patterns->list[i]);
+    if (gaps.has_braces) return write_with_gaps(&gaps, glob, buffer);
+    if (!gaps.at_start || glob.len == 0 || glob.data[0] == '*') return glob;
+    buffer[0] = '*';
+    memcpy(buffer + 1, glob.data, glob.len);
+    return (struct kw_arg){buffer, glob.len + 1};
+}

@@ -100,6 +100,8 @@ const struct kw_pattern *kw_patterns_find_reserved(const struct kw_patterns *pat
 
 /* Returns true if a learned pattern takes the client's name for that of a job. */
 bool kw_patterns_names_job(const struct kw_patterns *patterns, struct kw_arg name);
+/* Returns true if the pattern renames some names that start with the prefix. */
+bool kw_pattern_may_rename(const struct kw_pattern *pattern, struct kw_arg prefix);
 
 /* Returns how many bytes the pattern adds to the names that it matches. `pattern` may be NULL. */
 static inline size_t kw_pattern_growth(const struct kw_pattern *pattern) {
@@ -123,6 +125,8 @@ struct kw_arg kw_patterns_store_checked(const struct kw_patterns *patterns, stru
 struct kw_arg kw_patterns_restore(const struct kw_patterns *patterns, struct kw_arg stored, char *buffer);
 /* Like kw_patterns_restore(), but for an outdated name, returns the client's name that it used to stand for. */
 struct kw_arg kw_patterns_restore_any(const struct kw_patterns *patterns, struct kw_arg stored, char *buffer);
+/* Returns a glob that matches at least the stored names of all keys that `glob` matches. `patterns` may be NULL. */
+struct kw_arg kw_patterns_widen_glob(const struct kw_patterns *patterns, struct kw_arg glob, char *buffer);
 
 /* What a change of the patterns means for a stored key. */
 enum kw_key_fate {

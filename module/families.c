@@ -49,8 +49,11 @@ static struct kw_arg arg_of(kw_text text) {
     return (struct kw_arg){text.bytes, text.length};
 }
 
-/* Keyway's own keys, and those of the numbered databases (cluster/keyspace/numbered_databases.c), belong to no family.
- */
+static kw_text text_of(struct kw_arg arg) {
+    return (kw_text){arg.data, arg.len};
+}
+
+/* Keyway's own keys, and those of numbered databases (cluster/keyspace/numbered_databases.c), belong to no family. */
 static bool is_exempt(kw_text name) {
     uint64_t database;
     if (kw_key_is_internal(name)) return true;
@@ -74,7 +77,7 @@ enum kw_key_fate kw_families_fate(kw_text name, kw_arena *arena, kw_text *new_na
     char inline_buffer[INLINE_BUFFER], *buffer = buffer_for(name, inline_buffer);
     struct kw_arg moved;
     enum kw_key_fate fate = kw_patterns_fate(state.from, state.to, arg_of(name), buffer, &moved);
-    if (fate == KW_KEY_MOVES && arena) *new_name = kw_arena_copy(arena, (kw_text){moved.data, moved.len});
+    if (fate == KW_KEY_MOVES && arena) *new_name = kw_arena_copy(arena, text_of(moved));
     if (buffer != inline_buffer) rm.Free(buffer);
     return fate;
 }
@@ -120,15 +123,19 @@ const struct kw_patterns *kw_families_patterns(void) {
 kw_text kw_families_update(kw_arena *arena, kw_text key) {
     if (!kw_has_families || !is_outdated(key)) return key;
     char *buffer = kw_arena_alloc(arena, 2 * kw_patterns_buffer_size(arg_of(key)));
-    struct kw_arg stored = kw_patterns_store(state.active, kw_patterns_restore_any(state.active, arg_of(key), buffer),
-                                             buffer + key.length);
-    return (kw_text){stored.data, stored.len};
+    struct kw_arg name = kw_patterns_restore_any(state.active, arg_of(key), buffer);
+    return text_of(kw_patterns_store(state.active, name, buffer + key.length));
+}
+
+kw_text kw_families_client_name(kw_arena *arena, kw_text key) {
+    if (!kw_has_families || !may_match(key)) return key;
+    struct kw_arg name = kw_patterns_restore(state.active, arg_of(key), kw_arena_alloc(arena, key.length));
+    return name.data && is_outdated(text_of(name)) ? text_of(name) : key;
 }
 
 static void update_name(rm_command *command, int position) {
     kw_arena arena = {0};
-    kw_text name = kw_families_update(&arena, kw_argument(command, position));
-    kw_argument_replace(command, position, name);
+    kw_argument_replace(command, position, kw_families_update(&arena, kw_argument(command, position)));
     kw_arena_clear(&arena);
 }
 

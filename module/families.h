@@ -46,5 +46,7 @@ bool kw_families_follow(kw_text rule);
 const struct kw_patterns *kw_families_patterns(void);
 /* Returns the name that a current proxy would have produced, for work that has started and cannot be rejected. */
 kw_text kw_families_update(kw_arena *arena, kw_text key);
+/* Reverses that. Keeps `key` if its client's name is a stored name too, which a preamble would restore again. */
+kw_text kw_families_client_name(kw_arena *arena, kw_text key);
 /* Updates the outdated names in a script's call. Returns true to reject the command, and then may set `*slot`. */
 bool kw_families_filter(rm_command *command, int *slot);

@@ -192,7 +192,8 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_transfer_init(context);
     kw_filter_init();
     kw_step_commands_init(&(kw_step_features){kw_families_block, kw_families_hide, kw_move_count_hidden,
-                                              kw_families_update, kw_queues_admit_call});
+                                              kw_families_update, kw_families_client_name, kw_families_patterns,
+                                              kw_queues_admit_call});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     if (!kw_handover_init(context, &options)) return RM_ERROR;

@@ -106,20 +106,13 @@ void kw_families_append_error(const struct kw_families *families, const struct k
     kw_free(buf);
 }
 
-/* Returns true if the family renames some names that start with the prefix. */
-static bool may_rename(const struct kw_family *family, struct kw_arg prefix) {
-    size_t at = family->parts.before.len;
-    return growth_of(family) && kw_arg_overlaps(prefix, family->parts.before) &&
-           (prefix.len <= at || kw_arg_overlaps((struct kw_arg){prefix.data + at, prefix.len - at}, family->parts.tag));
-}
-
 void kw_families_add_prefixes(const struct kw_families *families, struct kw_arg prefix, struct kw_args *out) {
     char *buffer = kw_malloc(prefix.len + KW_PATTERN_GROWTH);
     bool has_learned = false;
     for (size_t i = 0; i < families->count; i++) {
         const struct kw_family *family = &families->list[i];
         const struct kw_pattern *parts = &family->parts;
-        if (!may_rename(family, prefix)) continue;
+        if (!kw_pattern_may_rename(parts, prefix)) continue;
         has_learned |= family->shapes != NULL;
         if (family->shapes || prefix.len <= parts->before.len) continue;
         struct kw_tag_range tag = {parts->before.len, parts->before.len + parts->tag.len};
@@ -135,57 +128,13 @@ void kw_families_add_prefixes(const struct kw_families *families, struct kw_arg 
     kw_free(buffer);
 }
 
-/* Where the families can add bytes to a name. */
-struct gaps {
-    bool at_start, has_braces;
-    bool next_to[256]; /* a brace can come before or after this byte */
-};
-
-static void add_gaps(struct gaps *gaps, const struct kw_family *family) {
-    const struct kw_pattern *parts = &family->parts;
-    gaps->at_start |= family->shapes || !parts->before.len;
-    if (family->shapes) return;
-    gaps->has_braces = true;
-    if (parts->before.len) gaps->next_to[(unsigned char)parts->before.data[parts->before.len - 1]] = true;
-    if (parts->after.len)
-        gaps->next_to[(unsigned char)parts->after.data[0]] = true;
-    else if (parts->tag.len)
-        gaps->next_to[(unsigned char)parts->tag.data[parts->tag.len - 1]] = true;
-}
-
-/* Allows any text in each gap. The rest of the pattern is dropped at a class, an escape, or too many wildcards. */
-static void append_with_gaps(const struct gaps *gaps, struct kw_arg pattern, struct kw_str *out) {
-    enum { STARS_MAX = 12 }; /* each one makes matching slower */
-    bool is_open = gaps->at_start;
-    unsigned stars = 0;
-    for (const char *at = pattern.data; at < pattern.data + pattern.len && stars < STARS_MAX; at++) {
-        if (*at == '[' || *at == '\\') break;
-        bool is_wildcard = *at == '*' || *at == '?', has_gaps = is_wildcard || gaps->next_to[(unsigned char)*at];
-        if (!is_wildcard && (is_open || has_gaps)) {
-            kw_str_append(out, "*", 1);
-            stars++;
-        }
-        if (!is_wildcard) kw_str_append(out, at, 1);
-        is_open = has_gaps;
-    }
-    kw_str_append(out, "*", 1);
-}
-
 bool kw_families_widen_pattern(const struct kw_families *families, const struct kw_arg *pattern, struct kw_str *out) {
-    struct kw_arg prefix = {pattern->data, 0};
-    struct gaps gaps = {0};
-    while (prefix.len < pattern->len && !strchr("*?[\\", pattern->data[prefix.len])) prefix.len++; /* or up to a NUL */
-    for (size_t i = 0; i < families->count; i++) {
-        if (may_rename(&families->list[i], prefix)) add_gaps(&gaps, &families->list[i]);
-    }
-    if (gaps.has_braces) {
-        append_with_gaps(&gaps, *pattern, out);
-        return true;
-    }
-    if (!gaps.at_start || pattern->len == 0 || pattern->data[0] == '*') return false;
-    kw_str_append(out, "*", 1);
-    kw_str_append(out, pattern->data, pattern->len);
-    return true;
+    char *buffer = kw_malloc(kw_patterns_buffer_size(*pattern));
+    struct kw_arg wide = kw_patterns_widen_glob(families->patterns, *pattern, buffer);
+    bool is_wider = wide.data == buffer;
+    if (is_wider) kw_str_append(out, wide.data, wide.len);
+    kw_free(buffer);
+    return is_wider;
 }
 
 void kw_families_restore_text(const struct kw_families *families, const char *text, size_t len, struct kw_str *out) {

@@ -457,8 +457,8 @@ static kw_text look_up(kw_emulation *e, kw_text pattern, kw_list elements, kw_te
         after.length = (size_t)(arrow - after.bytes);
     }
     for (size_t i = 0; i < elements.count; i++)
-        names[i] = e->hop->step->server->update_name(e->arena,
-                                                     kw_arena_join(e->arena, LIST(before, elements.items[i], after)));
+        names[i] = e->hop->step->server->features.update_name(
+            e->arena, kw_arena_join(e->arena, LIST(before, elements.items[i], after)));
     kw_text error = kw_emulate_each(e, (kw_list){names, elements.count}, false, read_selected, &field, values);
     for (size_t i = 0; i < elements.count; i++) {
         kw_token value = kw_reply_head((*values)[i]);

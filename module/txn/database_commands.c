@@ -2,6 +2,8 @@
 #include <ctype.h>
 #include <string.h>
 
+#include "base/family_patterns.h"
+#include "base/glob.h"
 #include "module/txn/cross_slot_commands.h"
 
 #define EVENTS_CHANNEL TEXT("__keyway__:events")
@@ -182,22 +184,35 @@ static kw_text on_each_slot(kw_emulation *e, kw_key_action *action, kw_list *rep
 }
 
 static bool is_hidden(const kw_emulation *e, kw_text name) {
-    return kw_key_is_internal(name) || e->hop->step->server->is_hidden(name);
+    return kw_key_is_internal(name) || e->hop->step->server->features.is_hidden(name);
 }
 
-/* Scripts in other databases pass a pattern that starts with their database's prefix. */
-static kw_list visible_names(kw_emulation *e, kw_list names, kw_text pattern) {
+static kw_text widen(kw_emulation *e, kw_text pattern) {
+    struct kw_arg glob = {pattern.bytes, pattern.length};
+    char *buffer = kw_arena_alloc(e->arena, kw_patterns_buffer_size(glob));
+    glob = kw_patterns_widen_glob(e->hop->step->server->features.patterns(), glob, buffer);
+    return kw_database_of(e, pattern).length ? pattern : (kw_text){glob.data, glob.len};
+}
+
+/*
+ * Takes the names that match the widened pattern. Returns the client's names, because the script's proxy may have
+ * missed a change of the families. Scripts in other databases pass a pattern that starts with their database's prefix.
+ */
+static kw_list visible_names(kw_emulation *e, kw_list keys, kw_text pattern) {
     kw_buffer visible = {.arena = e->arena};
-    for (size_t i = 0; i < names.count; i++) {
-        kw_text name = names.items[i];
-        if (!is_hidden(e, name) && kw_text_equals(kw_database_of(e, name), kw_database_of(e, pattern)))
+    bool is_exact = kw_text_equals(widen(e, pattern), pattern);
+    for (size_t i = 0; i < keys.count; i++) {
+        kw_text key = keys.items[i], name = e->hop->step->server->features.client_name(e->arena, key);
+        bool matches = (is_exact && name.length == key.length) ||
+                       kw_glob_match(pattern.bytes, pattern.length, name.bytes, name.length, false);
+        if (matches && !is_hidden(e, key) && kw_text_equals(kw_database_of(e, key), kw_database_of(e, pattern)))
             kw_buffer_push(&visible, name);
     }
     return kw_buffer_list(&visible);
 }
 
 static kw_list local_keys(kw_emulation *e, kw_text pattern) {
-    return visible_names(e, kw_reply_strings(e->arena, ask_node(e, LIST(TEXT("KEYS"), pattern))), pattern);
+    return visible_names(e, kw_reply_strings(e->arena, ask_node(e, LIST(TEXT("KEYS"), widen(e, pattern)))), pattern);
 }
 
 /* Sets the node's next names, and advances the cursor. Returns an error or an empty text. */
@@ -248,7 +263,7 @@ kw_text kw_emulate_scan(kw_emulation *e) {
     kw_text *argv = kw_arena_copy_list(e->arena, e->argv);
     argv[1] = kw_arena_integer(e->arena, (long long)(cursor / shards.count));
     for (size_t i = 2; i + 1 < e->argv.count; i += 2)
-        if (kw_text_is(argv[i], "match")) pattern = argv[i + 1];
+        if (kw_text_is(argv[i], "match")) argv[i + 1] = widen(e, pattern = e->argv.items[i + 1]);
     reply = kw_emulate_send(e, (kw_list){argv, e->argv.count}, 0);
     kw_list page = kw_reply_elements(e->arena, reply);
     if (page.count != 2 || !kw_text_to_number(kw_reply_string(page.items[0]), UINT64_MAX, &next))
@@ -272,7 +287,7 @@ static kw_text count_local_keys(kw_emulation *e, kw_text shard, size_t index, co
         kw_text slot = kw_arena_integer(e->arena, kw_text_slot((kw_text){rest.bytes, length}));
         size -= (uint64_t)kw_reply_head(ask_node(e, LIST(TEXT("CLUSTER"), TEXT("COUNTKEYSINSLOT"), slot))).integer;
     }
-    return kw_integer_reply(e, (long long)(size - (uint64_t)e->hop->step->server->count_hidden()));
+    return kw_integer_reply(e, (long long)(size - (uint64_t)e->hop->step->server->features.count_hidden()));
 }
 
 kw_text kw_emulate_dbsize(kw_emulation *e) {

@@ -45,7 +45,7 @@ bool kw_hop_acquire(kw_hop *h, kw_key *key) {
     if (key->state != KW_KEY_UNTRIED) return key->state == KW_KEY_AVAILABLE;
     key->state = KW_KEY_UNAVAILABLE;
     if ((h->is_watched && !key->is_watched) || !kw_step_is_local(s, kw_text_slot(key->name))) return false;
-    if (s->server->is_blocked(key->name, true)) return false;
+    if (s->server->features.is_blocked(key->name, true)) return false;
     kw_lock held = kw_lock_find(s, key->name);
     if (held.owner.length && !kw_text_equals(held.owner, s->id)) return false;
     if (kw_lock_skip_mark(&held.detail)) kw_lock_set(s, key->name, held.detail);
@@ -66,7 +66,7 @@ bool kw_hop_use(kw_hop *h, kw_text name, bool writes) {
     kw_step *s = h->step;
     bool has_room = h->keys.count < KW_MAX_INDEXED_KEYS && !h->journal.is_full;
     if (has_room || h->is_watched || kw_table_get(&h->keys, name)) return kw_hop_acquire(h, kw_hop_key(h, name));
-    if (!kw_step_is_local(s, kw_text_slot(name)) || s->server->is_blocked(name, true)) return false;
+    if (!kw_step_is_local(s, kw_text_slot(name)) || s->server->features.is_blocked(name, true)) return false;
     if (kw_lock_find(s, name).owner.length) return kw_hop_acquire(h, kw_hop_key(h, name));
     /* A program that cannot continue in another hop needs no more locks. */
     if (!h->can_lock || (h->journal.is_full && kw_hop_is_at_last_command(h))) return true;
@@ -573,7 +573,7 @@ static bool open_later(kw_hop *h, kw_text nonce, kw_text deadlocked_key) {
         !kw_step_check_local(s, h->entry_slot) || repeat_result(h, record))
         return false;
     h->entry = kw_hop_key(h, s->flags.at_home ? record : s->keys.items[0]);
-    if (!kw_step_check(s, !s->server->is_blocked(h->entry->name, true), "PAUSED")) return false;
+    if (!kw_step_check(s, !s->server->features.is_blocked(h->entry->name, true), "PAUSED")) return false;
     kw_lock held = kw_lock_find(s, h->entry->name);
     kw_text tentative = held.detail;
     bool is_held =

@@ -126,7 +126,7 @@ static bool is_push(const kw_call *call) {
 static kw_text replay(kw_hop *h, const kw_call *call, const kw_entry *entry) {
     if (entry->tag != h->journal.fingerprint) {
         /* Without locks, a key can get a new name between two hops. */
-        if (h->is_watched && call->keys.count && h->step->server->is_blocked(call->keys.items[0], true))
+        if (h->is_watched && call->keys.count && h->step->server->features.is_blocked(call->keys.items[0], true))
             kw_hop_refuse(h, "PAUSED");
         kw_journal_fail(h, TEXT("-ERR The script made different calls when it was resumed on another shard. A "
                                 "cross-slot script must be deterministic.\r\n"));
@@ -166,7 +166,7 @@ static kw_text handle_unavailable(kw_hop *h, const kw_call *call, kw_key *key) {
         kw_journal_fail(h, TOO_LARGE);
         return KW_SUSPENDED;
     }
-    if (!h->entry && !h->has_written && h->step->server->is_blocked(key->name, true)) {
+    if (!h->entry && !h->has_written && h->step->server->features.is_blocked(key->name, true)) {
         kw_hop_refuse(h, "PAUSED"); /* the coordinator would keep this name, which is about to change */
         return KW_SUSPENDED;
     }

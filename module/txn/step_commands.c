@@ -24,7 +24,6 @@
 #include "module/txn/pending_commands.h"
 #include "module/txn/rejection_numbers.h"
 #include "module/txn/reservations.h"
-#include "module/txn/steps.h"
 
 enum { SECRET_BYTES = 12 };
 
@@ -50,7 +49,7 @@ static struct {
 } current;
 
 static kw_step_node node;
-static bool (*admit_call)(kw_list *argv);
+static kw_step_server server;
 
 /* ---- Calls */
 
@@ -122,7 +121,7 @@ static size_t find_integer_value(kw_list argv) {
 static kw_text call(kw_arena *arena, kw_list argv, unsigned flags) {
     char format[12] = "E", *at = format + 1;
     bool may_write = current.may_replicate && !(flags & KW_CALL_READ);
-    if (may_write && flags & KW_CALL_CLIENT && !admit_call(&argv)) return KW_TEXT("*-1\r\n");
+    if (may_write && flags & KW_CALL_CLIENT && !server.features.admit_call(&argv)) return KW_TEXT("*-1\r\n");
     if (argv.count > 1 && kw_text_is(argv.items[0], "cluster")) kw_stable_slots_on_command(argv.items[1]);
     if (flags & KW_CALL_RESP3) *at++ = '3';
     if (flags & KW_CALL_CLIENT) at = mempcpy(at, "CS", 2);
@@ -367,11 +366,7 @@ void kw_step_commands_init(const kw_step_features *features) {
     rm.GetRandomBytes(random, sizeof random);
     for (size_t i = 0; i < sizeof random; i++) snprintf(secret + 2 * i, 3, "%02x", random[i]);
     server.now_ms = rm.Milliseconds;
-    server.is_blocked = features->is_blocked;
-    server.is_hidden = features->is_hidden;
-    server.count_hidden = features->count_hidden;
-    server.update_name = features->update_name;
-    admit_call = features->admit_call;
+    server.features = *features;
     rm.GetRandomBytes((unsigned char *)&node.process, sizeof node.process);
     node.process &= INT64_MAX;
     kw_steps_on_new_term();

@@ -1,18 +1,8 @@
 /* The commands that run the steps of a transaction, and the calls of a hop's script. */
 #pragma once
 
-#include "module/lib/arena.h"
 #include "module/server/api.h"
-
-/* What other features decide for the steps. See kw_step_server and kw_queues_admit_call().
- */
-typedef struct {
-    bool (*is_blocked)(kw_text key, bool has_started);
-    bool (*is_hidden)(kw_text key);
-    long long (*count_hidden)(void);
-    kw_text (*update_name)(kw_arena *arena, kw_text key);
-    bool (*admit_call)(kw_list *argv);
-} kw_step_features;
+#include "module/txn/steps.h"
 
 /* The running script is part of a hop, so its calls must pass kw_hop_divert_call(). Only step_commands.c changes it. */
 extern bool kw_script_is_hop;

@@ -225,8 +225,8 @@ static bool check_token(kw_step *s, kw_text prefix) {
 
 /* A change of the families waits for a transaction's locks, so one that may have checked its watches can finish. */
 static bool is_paused(kw_step *s, kw_text key) {
-    return s->server->is_blocked(key, false) &&
-           (s->server->is_blocked(key, true) || !s->id.length || !kw_text_equals(kw_lock_find(s, key).owner, s->id));
+    return s->server->features.is_blocked(key, false) && (s->server->features.is_blocked(key, true) || !s->id.length ||
+                                                          !kw_text_equals(kw_lock_find(s, key).owner, s->id));
 }
 
 bool kw_step_check_keys(kw_step *s) {

@@ -35,9 +35,21 @@ typedef struct {
     uint32_t holders[KW_SLOTS]; /* a Bloom filter of the transactions that have locked keys here; 0: unknown */
 } kw_step_node;
 
+/* What other features decide. See families.h, family_move.h and blocked_client_order.h in module/. */
+typedef struct {
+    bool (*is_blocked)(kw_text key, bool has_started);
+    bool (*is_hidden)(kw_text key);
+    long long (*count_hidden)(void);
+    kw_text (*update_name)(kw_arena *arena, kw_text key);
+    kw_text (*client_name)(kw_arena *arena, kw_text key);
+    const struct kw_patterns *(*patterns)(void);
+    bool (*admit_call)(kw_list *argv);
+} kw_step_features;
+
 /* Results are allocated from the arena. The functions that change something return false if they could not. */
 typedef struct {
     kw_step_node *node;
+    kw_step_features features;
 
     /* Runs a command, regardless of maxmemory, and returns its reply. */
     kw_text (*call)(kw_arena *arena, kw_list argv, unsigned flags);
@@ -63,11 +75,6 @@ typedef struct {
     void (*notify)(const char *event, kw_text key);
     /* Unblocks the clients that wait on the key, or would push to it. */
     bool (*unblock)(kw_text key, bool as_destination);
-    /* See module/families.h and module/family_move.h. */
-    bool (*is_blocked)(kw_text key, bool has_started);
-    bool (*is_hidden)(kw_text key);
-    long long (*count_hidden)(void);
-    kw_text (*update_name)(kw_arena *arena, kw_text key);
 
     /* Returns the server's error if it is above maxmemory, or an empty text. `slot` is local. */
     kw_text (*check_memory)(kw_arena *arena, int slot);

@@ -61,3 +61,22 @@ class OutdatedProxy(MovesTest):
         with self.missing(CHANGES[0], **{"read-from": "replica"}) as (c,):
             served = replica.calls("get")
             wait_until(lambda: c("GET", "other") is None and replica.calls("get") > served, 10, "a read from the replica")
+
+    @pytest.mark.core
+    def test_scripts_list_every_key(self):
+        self.c.ok("HSET", KEY, "data", 1)
+        self.c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=list\nredis.register_function('list', function(_, args) return redis.call('KEYS', args[1]) end)")
+        for change in CHANGES:
+            with self.missing(change) as (c,):
+                self.assertEqual((c("EVAL", CALL, 0, "RANDOMKEY"), c("EVAL", CALL, 0, "DBSIZE")), (KEY, 1), change)
+                for pattern, keys in {"*": [KEY], "bull:mail:*": [KEY], "bull:????:[1]": [KEY], "*{*": [], "bull:mail:": []}.items():
+                    pages = [c.ok("EVAL", CALL, 0, "SCAN", shard, "MATCH", pattern, "COUNT", 10**6)[1] for shard in range(2)]
+                    found = [c("EVAL", CALL, 0, "KEYS", pattern), c("FCALL", "list", 0, pattern), pages[0] + pages[1]]
+                    self.assertEqual(found, [keys] * 3, (change, pattern))
+
+    def test_scripts_restore_a_name_only_once(self):
+        self.c.ok(*SET, "FORCE")
+        names = [b"app:1:a", b"app:{1}:a"]
+        for name in names:
+            self.c.ok("SET", name, 1)
+        self.assertEqual(sorted(self.c.ok("EVAL", CALL, 0, "KEYS", "app:*")), names)

@@ -276,8 +276,8 @@ static int lua_run_in_module(lua_State *state) {
                               .obstacle = server_obstacle,
                               .reserve = server_reserve,
                               .is_reserved = server_is_reserved,
-                              .is_blocked = server_is_blocked,
-                              .update_name = server_update_name,
+                              .features.is_blocked = server_is_blocked,
+                              .features.update_name = server_update_name,
                               .now_ms = server_now_ms,
                               .reply = server_reply,
                               .reply_string = server_reply_string};
