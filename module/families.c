@@ -166,9 +166,9 @@ static bool rejects_keys(rm_command *command, int argc, int *slot) {
     bool in_script = flags & RM_IN_SCRIPT;
     bool rejects = (kw_families_phase == KW_MOVE_FROZEN && needs_all_keys(name, flags)) ||
                    (kw_families_phase >= KW_MOVE_COPYING && starts_migration(command, argc, flags));
+    if (kw_text_is(name, "watch") && is_pausing()) return false;
     /* A slot migration also copies the keys that no client can reach. */
-    if (may_be_replicated(command, flags) || kw_text_is(name, "watch") || kw_text_is(name, "migrate") ||
-        kw_text_is(name, "restore-asking"))
+    if (may_be_replicated(command, flags) || kw_text_is(name, "migrate") || kw_text_is(name, "restore-asking"))
         return false;
     rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
     for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i);

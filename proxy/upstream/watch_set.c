@@ -43,10 +43,11 @@ static void settle(struct kw_watch_set *set) {
 }
 
 /* WATCH and MULTI reply OK, and EXEC replies with an empty array. */
-static void on_reply(struct kw_internal_call *call, char *text, size_t len KW_UNUSED) {
+static void on_reply(struct kw_internal_call *call, char *text, size_t len) {
     struct kw_watch_set *set = KW_CONTAINER_OF(call, struct kw_watch_set, call);
     set->changed |= !text || (text[0] != '+' && strncmp(text, "*0", 2) != 0);
     if (text && text[0] == '-') kw_server_refresh_topology(set->worker->server);
+    if (text && kw_reply_mentions_lock(text, len)) set->worker->keyspace.families_polled_us = 0;
     kw_free(text);
     set->pending--;
     settle(set);

@@ -80,3 +80,21 @@ class OutdatedProxy(MovesTest):
         for name in names:
             self.c.ok("SET", name, 1)
         self.assertEqual(sorted(self.c.ok("EVAL", CALL, 0, "KEYS", "app:*")), names)
+
+    def test_watch_notices_a_write(self):
+        """No command of the transaction has an outdated name."""
+        for change in CHANGES:
+            with self.missing(change, 3) as clients:
+                for c, watched in zip(clients, ([KEY], ["{bull:mail:1}", KEY], ["other", KEY])):
+                    transaction = [("MULTI",), ("PING",), ("EXEC",)]
+                    watches = [("WATCH", key) for key in watched]
+                    self.assertEqual(c.pipeline(watches), [b"OK"] * len(watches))
+                    self.c.ok("HINCRBY", KEY, "data", 1)
+                    self.assertIsNone(c.pipeline(transaction)[-1], (change, watched))
+                    wait_until(lambda c=c, commands=watches + transaction: c.pipeline(commands)[-1] == [b"PONG"], 30, "EXEC to succeed")
+
+    def test_reads_across_slots(self):
+        self.c.ok("HSET", KEY, "data", 1)
+        with self.missing(CHANGES[0]) as (c,):
+            for other in (self.cluster.key(shard, "other") for shard in range(2)):
+                self.assertEqual(c.pipeline([("MULTI",), ("HLEN", KEY), ("GET", other), ("EXEC",)])[-1], [1, None])
