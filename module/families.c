@@ -253,11 +253,23 @@ static bool is_of_this_cluster(kw_arena *arena, kw_list fields) {
            rm.GetClusterNodeInfo(kw_context, author.bytes, NULL, NULL, NULL, NULL) == RM_OK;
 }
 
+/* A node gets a new ID when it is removed. The next cluster that it joins must not adopt its families. */
+static void forget_after_reset(void) {
+    static char last_id[RM_NODE_ID_LENGTH];
+    const char *id = rm.GetMyClusterID ? rm.GetMyClusterID() : NULL;
+    if (!id || memcmp(id, last_id, sizeof last_id) == 0) return;
+    memcpy(last_id, id, sizeof last_id);
+    kw_families_phase = KW_MOVE_SETTLED;
+    kw_has_families = false;
+    state.serial = stored_serial = state.fields[SERIAL].length = 0;
+}
+
 /*
  * If a client has removed the library, the state stays in force, and the leader stores it again. So it does if an
  * atomic migration has brought another primary's copy, which would become invalid once its author leaves the cluster.
  */
 void kw_families_reload(void) {
+    forget_after_reset();
     if (!kw_families_are_stale || kw_server_is_busy()) return;
     kw_families_are_stale = false; /* the filter also sees the call below */
     kw_arena arena = {0};

@@ -98,3 +98,20 @@ class OutdatedProxy(MovesTest):
         with self.missing(CHANGES[0]) as (c,):
             for other in (self.cluster.key(shard, "other") for shard in range(2)):
                 self.assertEqual(c.pipeline([("MULTI",), ("HLEN", KEY), ("GET", other), ("EXEC",)])[-1], [1, None])
+
+
+class ReusedNode(MovesTest):
+    shards = {"primaries": 2, "replicas": 0, "node_timeout": 60000}
+
+    def test_brings_no_families_from_its_former_cluster(self):
+        self.fill(10)
+        former = harness.Cluster(1)
+        self.addCleanup(former.stop)
+        (node,) = former.nodes
+        node("KW.MOVE", "SET", 2**52, 1, "settled", "", bytes([0, 3, 1, 5]) + b"app:", "app {app}:*", "")
+        node("CLUSTER", "RESET", "HARD")  # as keyway-cli does when it removes a node
+        self.assertSuccess(self.cli("shard", "add", node.addr, "--empty"))
+        self.assertIsNone(node("KW.FAMILIES", 0))
+        self.c.ok("KEYWAY", "FAMILY", "SET", "jobs", "jobs:{*}:*", "FORCE")
+        self.assertEqual(self.families(), ["jobs"])
+        self.assert_filled(self.c, 10)
