@@ -59,7 +59,7 @@ static unsigned shard_of(const struct kw_cli_node_pool *pool, unsigned slot) {
 
 /* Returns the step's reply, which the caller frees, or NULL after reporting an error. */
 static redisReply *send_step(struct kw_cli_pool_node *node, const char *step, const char *id) {
-    struct kw_str request = kw_txn_node_request(step, id);
+    struct kw_str request = kw_txn_node_request(step, id, NULL, 0);
     const char *command = strcmp(step, "list") == 0 ? "KW.STEP_RO" : "KW.STEP";
     redisReply *reply = kw_cli_pool_node_command(node, "%s %b", command, request.data, request.len);
     kw_str_deinit(&request);
@@ -88,7 +88,7 @@ static void read_slot(struct txn **list, struct kw_resp_reader *reader, unsigned
         txn->next = *list;
         *list = txn;
         memcpy(txn->id, id, sizeof(id));
-        (void)kw_txn_parse_id(id, &txn->fields);
+        txn->fields = kw_txn_parse_id(kw_arg_of(id));
     }
     struct part *part = &txn->parts[shard];
     if (!part->has_locks) part->keys = json_array();
@@ -383,7 +383,7 @@ static int run_abort(struct kw_cli_context *cli) {
 }
 
 static bool check_id(struct kw_cli_context *cli) {
-    bool is_valid = kw_txn_is_id(&(struct kw_arg){cli->args[0], strlen(cli->args[0])}) && !strchr(cli->args[0], ' ');
+    bool is_valid = kw_txn_parse_id(kw_arg_of(cli->args[0])).is_valid && !strchr(cli->args[0], ' ');
     if (!is_valid) kw_report_error("The argument is not a transaction ID. " CHECK_LIST " to find one.");
     return is_valid;
 }

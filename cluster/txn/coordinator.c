@@ -120,8 +120,19 @@ static void release(struct kw_txn *txn, bool home_first) {
 
 /* ---- Attempts */
 
+static const struct kw_slot_set no_slots;
+
+static bool has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except) {
+    unsigned home = kw_txn_shard(txn, txn->home_slot);
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        unsigned slot = txn->program.keys[i]->slot;
+        if (kw_txn_shard(txn, slot) != home && !kw_slot_set_has(except, slot)) return true;
+    }
+    return false;
+}
+
 static enum kw_txn_locking check_locking(const struct kw_txn *txn, const char **reason) {
-    *reason = txn->lacks_module ? kw_txn_lock_failure(KW_STATUS_NOMODULE) : txn->lock_failure;
+    *reason = txn->options.lacks_module ? kw_txn_lock_failure(KW_STATUS_NOMODULE) : txn->lock_failure;
     return *reason ? KW_TXN_LOCKING_UNAVAILABLE : txn->options.cluster.locking(txn->options.cluster.ctx, reason);
 }
 
@@ -168,15 +179,15 @@ static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const char *re
     const struct kw_txn_program *program = &txn->program;
     bool only_reads = !kw_txn_program_may_write(program);
     bool is_plain_read = only_reads && !program->is_multi && !program->has_undeclared && !program->source_count;
-    if (txn->lacks_module && !is_plain_read) {
+    if (txn->options.lacks_module && !is_plain_read) {
         kw_txn_reply_error(txn, "CROSSSLOT ", kw_txn_lock_failure(KW_STATUS_NOMODULE));
         return KW_PHASE_FINISHED;
     }
-    if (txn->lacks_module && kw_starts_with(program->frames.data, program->frames.len, "-")) {
+    if (txn->options.lacks_module && kw_starts_with(program->frames.data, program->frames.len, "-")) {
         kw_str_append(&txn->reply, program->frames.data, program->frames.len); /* such as NOSCRIPT */
         return KW_PHASE_FINISHED;
     }
-    if (!txn->summary.distributed && !txn->lacks_module)
+    if (!txn->summary.distributed && !txn->options.lacks_module)
         return only_reads && txn->options.client_watches ? KW_PHASE_READING : KW_PHASE_BEGINNING;
     if (!program->writes) return KW_PHASE_READING; /* it stops before any write */
     kw_txn_reply_error(txn, "CROSSSLOT Cannot write to keys on different shards. ", reason);
@@ -189,11 +200,11 @@ static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
     if (prefers_reading(txn))
         return txn->summary.distributed || txn->options.client_watches ? KW_PHASE_READING : KW_PHASE_BEGINNING;
     txn->tries_reads = false;
-    txn->wants_token |= txn->options.client_watches && txn->program.has_undeclared;
-    txn->attempt.has_token = txn->wants_token && !txn->token_failed;
+    txn->options.takes_token |= txn->options.client_watches && txn->program.has_undeclared;
+    txn->attempt.has_token = txn->options.takes_token && !txn->token_failed;
     txn->attempt.token_len = kw_txn_token_prefix(txn).len;
     txn->attempt.locks_home = txn->options.client_watches;
-    txn->attempt.copies_keys = txn->options.copies_keys && !txn->wants_token && txn->summary.distributed;
+    txn->attempt.copies_keys = txn->options.copies_keys && !txn->options.takes_token && txn->summary.distributed;
     return KW_PHASE_LOCKING;
 }
 
@@ -212,7 +223,7 @@ static void start_attempt(struct kw_txn *txn) {
         advance(txn, KW_PHASE_FINISHED);
         return;
     }
-    txn->summary.distributed = kw_txn_spans_shards(txn);
+    txn->summary.distributed = has_remote_key(txn, &no_slots);
     bool may_span = txn->summary.distributed || txn->program.has_undeclared;
     if (locking == KW_TXN_LOCKING_UNKNOWN && may_span && !prefers_reading(txn)) {
         kw_str_clear(&txn->last_error);
@@ -243,6 +254,15 @@ static void record_conflict(struct kw_txn *txn) {
     txn->reserve_ms = (unsigned)(2 * (txn->time.now_us - txn->attempt.started_us) + 2ULL * MAX_BACKOFF_US) / 1000;
 }
 
+/* Gives the next attempt more time than the late one has taken. */
+static void extend_deadline(struct kw_txn *txn) {
+    if (txn->deadline_ms == KW_TXN_MAX_DEADLINE_MS) return;
+    uint64_t taken_ms = (txn->time.now_us - txn->attempt.started_us) / 1000;
+    if (taken_ms >= txn->deadline_ms) txn->summary.late_us = txn->time.now_us; /* otherwise, a clock is skewed */
+    uint64_t next_ms = 2 * (taken_ms > txn->deadline_ms ? taken_ms : txn->deadline_ms);
+    txn->deadline_ms = next_ms < KW_TXN_MAX_DEADLINE_MS ? (unsigned)next_ms : KW_TXN_MAX_DEADLINE_MS;
+}
+
 /* Handles a step before the commit point that has not run. */
 static void abort_attempt(struct kw_txn *txn) {
     static const char replaced[] =
@@ -257,9 +277,9 @@ static void abort_attempt(struct kw_txn *txn) {
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
     case KW_STATUS_RESERVED: record_conflict(txn); break;
-    case KW_STATUS_LATE: kw_txn_extend_deadline(txn); break;
+    case KW_STATUS_LATE: extend_deadline(txn); break;
     case KW_STATUS_REPLACED: kw_txn_reply_error(txn, "TRYAGAIN ", replaced); break;
-    case KW_STATUS_NOMODULE: txn->lacks_module = true; break;
+    case KW_STATUS_NOMODULE: txn->options.lacks_module = true; break;
     case KW_STATUS_EVICTING: txn->lock_failure = kw_txn_lock_failure(txn->status); break;
     case KW_STATUS_CHANGED: kw_txn_reply_watch_failed(txn); break;
     case KW_STATUS_ERROR: kw_txn_reply_node_error(txn); break;
@@ -339,21 +359,7 @@ static void end_reading(struct kw_txn *txn) {
     abort_attempt(txn);
 }
 
-static void end_checking_reads(struct kw_txn *txn) {
-    if (txn->status != KW_STATUS_OK) {
-        txn->failed_reads++;
-        record_conflict(txn);
-        retry(txn);
-    } else if (txn->options.client_watches) {
-        advance(txn, KW_PHASE_CHECKING_CLIENT);
-    } else {
-        kw_txn_reply_results(txn);
-        advance(txn, KW_PHASE_FINISHED);
-    }
-}
-
 static void end_locking(struct kw_txn *txn) {
-    static const struct kw_slot_set no_slots;
     bool contended = txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED;
     bool rejected = txn->status >= KW_STATUS_NOMODULE;
     if (txn->status == KW_STATUS_OK && !txn->replied) {
@@ -368,8 +374,15 @@ static void end_locking(struct kw_txn *txn) {
     }
 }
 
-static void end_checking_client(struct kw_txn *txn) {
-    if (txn->status != KW_STATUS_OK || txn->replied) {
+static void end_checking(struct kw_txn *txn) {
+    bool checks_reads = txn->phase == KW_PHASE_CHECKING_READS;
+    if (checks_reads && txn->status != KW_STATUS_OK) {
+        txn->failed_reads++;
+        record_conflict(txn);
+        retry(txn);
+    } else if (checks_reads && txn->options.client_watches) {
+        advance(txn, KW_PHASE_CHECKING_CLIENT);
+    } else if (!checks_reads && (txn->status != KW_STATUS_OK || txn->replied)) {
         abort_attempt(txn);
     } else if (txn->attempt.locks_home) {
         advance(txn, KW_PHASE_BEGINNING);
@@ -526,7 +539,7 @@ static void end_confirming(struct kw_txn *txn) {
 
 /* A victim that has not written starts over. Otherwise, the call that it is waiting to make fails. */
 static void break_deadlock(struct kw_txn *txn) {
-    txn->wants_token = true;
+    txn->options.takes_token = true;
     txn->options.token_levels = UINT_MAX;
     if (!txn->hops.has_written) {
         retry(txn);
@@ -539,12 +552,11 @@ static void break_deadlock(struct kw_txn *txn) {
 
 /* Follows the chain of waiting transactions, to find out whether it is a cycle. */
 static void end_inspecting(struct kw_txn *txn) {
-    if (txn->status != KW_STATUS_OK || ++txn->wait.chain_length > MAX_WAIT_CHAIN ||
-        !kw_txn_parse_id(txn->wait.inspected, &(struct kw_txn_id_fields){0})) {
-        advance(txn, KW_PHASE_ACQUIRING);
-    } else if (strcmp(txn->wait.inspected, txn->id) != 0) {
+    bool continues = txn->status == KW_STATUS_OK && ++txn->wait.chain_length <= MAX_WAIT_CHAIN &&
+                     kw_txn_parse_id(kw_arg_of(txn->wait.inspected)).is_valid;
+    if (continues && strcmp(txn->wait.inspected, txn->id) != 0) {
         advance(txn, KW_PHASE_INSPECTING);
-    } else if (txn->wait.is_victim) {
+    } else if (continues && txn->wait.is_victim) {
         break_deadlock(txn);
     } else {
         advance(txn, KW_PHASE_ACQUIRING);
@@ -572,9 +584,9 @@ static void end_phase(struct kw_txn *txn) {
     switch (txn->phase) {
     case KW_PHASE_STARTING: start_attempt(txn); break;
     case KW_PHASE_READING: end_reading(txn); break;
-    case KW_PHASE_CHECKING_READS: end_checking_reads(txn); break;
     case KW_PHASE_LOCKING: end_locking(txn); break;
-    case KW_PHASE_CHECKING_CLIENT: end_checking_client(txn); break;
+    case KW_PHASE_CHECKING_READS:
+    case KW_PHASE_CHECKING_CLIENT: end_checking(txn); break;
     case KW_PHASE_BEGINNING: end_beginning(txn); break;
     case KW_PHASE_RESOLVING: end_resolving(txn); break;
     case KW_PHASE_APPLYING:
@@ -628,8 +640,6 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     txn->tries_reads = !program->writes && (!program->script_writes || options->expects_reads);
     txn->tries_home = options->expects_home && program->needs_hops && !options->client_watches;
     KW_ASSERT(!options->copies_keys || (program->command_count == 1 && !txn->tries_home && !options->client_watches));
-    txn->wants_token = options->takes_token;
-    txn->lacks_module = options->lacks_module;
     /* The watches can be checked only once, so an attempt that is late makes EXEC return a null. */
     if (options->client_watches) txn->deadline_ms = WATCHED_DEADLINE_MS;
     return txn;
@@ -689,8 +699,10 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
         return NULL;
     }
     while (!txn->planned && txn->phase != KW_PHASE_FINISHED && time->now_us >= txn->plan_us) {
-        bool timed_out = txn->reply.len || txn->replied;
-        if (txn->phase == KW_PHASE_BEGINNING && (timed_out || kw_txn_has_unlocked_remote_key(txn))) retry(txn);
+        /* The home shard's keys are not locked before BEGIN, so their slots can migrate in the meantime. */
+        if (txn->phase == KW_PHASE_BEGINNING &&
+            (txn->reply.len || txn->replied || (!txn->tries_home && has_remote_key(txn, &txn->attempt.locked))))
+            retry(txn);
         txn->planned = true;
         txn->status = KW_STATUS_OK;
         txn->wait.holder_is_parked = false;
@@ -782,7 +794,7 @@ unsigned kw_txn_home_slot(const struct kw_txn *txn) {
 bool kw_txn_will_lock(const struct kw_txn *txn) {
     const char *reason;
     return !prefers_reading(txn) && check_locking(txn, &reason) == KW_TXN_LOCKING_AVAILABLE &&
-           (txn->wants_token || txn->options.client_watches || kw_txn_spans_shards(txn));
+           (txn->options.takes_token || txn->options.client_watches || has_remote_key(txn, &no_slots));
 }
 
 const char *kw_txn_id(const struct kw_txn *txn) {

@@ -62,7 +62,7 @@ struct kw_txn_options {
     bool copies_keys;      /* its one script runs on copies of the keys that are not on the home shard */
     bool is_merged;        /* it has several clients' commands, so it cancels itself after any failure but a conflict */
     bool client_watches;   /* the client has watched keys, which are among the program's */
-    bool lacks_module;     /* a node is known not to have the Keyway module */
+    bool lacks_module;     /* a node is known to lack the module, so only a single read can run, in a script */
     bool durable;          /* even a single shard's writes must be replicated before the reply */
 };
 
@@ -135,14 +135,11 @@ void kw_txn_restart_timeout(struct kw_txn *txn, uint64_t now_us);
 struct kw_txn_id_fields {
     long long start_ms, deadline_ms; /* of the attempt, on the home node's wall clock */
     uint16_t home_slot;
-    bool has_token, excludes_all;
+    bool has_token, excludes_all, is_valid;
 };
 
-/* Reads the fields of an ID. Returns false if it is malformed. */
-bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields);
-
-/* Returns true if `id` is a well-formed transaction ID. */
-bool kw_txn_is_id(const struct kw_arg *id);
+/* Returns the fields of an ID, which are all zero if it is malformed. */
+struct kw_txn_id_fields kw_txn_parse_id(struct kw_arg text);
 
 /* Continues the committed transaction `id`, which a forwarded script has started. Returns NULL if `id` is malformed. */
 struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *program,
@@ -246,11 +243,8 @@ struct kw_arg kw_txn_forwarded_name(struct kw_arg request);
 /* Appends the name of the slot's lock hash. */
 void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot);
 
-/* Returns the request of a read-only step that lists lock holders in `slots`. The caller frees it. */
-struct kw_str kw_txn_sample_request(const uint16_t *slots, size_t count);
-
-/* Returns the request of a step that visits all locks of a node, such as "list" or "retry". The caller frees it. */
-struct kw_str kw_txn_node_request(const char *step, const char *id);
+/* Returns the request of a step that samples the locks in `slots`, or visits all of a node's. The caller frees it. */
+struct kw_str kw_txn_node_request(const char *step, const char *id, const uint16_t *slots, size_t count);
 
 /* Returns true for an error with which a node refused to start a step. Any other error may follow partial work. */
 bool kw_txn_is_rejection(const char *reply, size_t len);

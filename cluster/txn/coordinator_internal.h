@@ -8,7 +8,8 @@
  * Scripts that lock undeclared keys wait for them after the commit point, so two of them could deadlock. They first
  * lock a token, which is this name followed by a prefix of all their keys. It excludes wider and narrower tokens.
  */
-#define KW_TXN_TOKEN "keyway:{@@@@}token:"
+#define KW_TXN_TOKEN      "keyway:{@@@@}token:"
+#define KW_TXN_TOKEN_SLOT kw_slot_of_key(KW_TXN_TOKEN, sizeof(KW_TXN_TOKEN) - 1)
 
 enum {
     KW_TXN_MAX_DEADLINE_MS = 16000,
@@ -142,7 +143,7 @@ struct kw_txn_crash {
 
 struct kw_txn {
     struct kw_txn_program program;
-    struct kw_txn_options options;
+    struct kw_txn_options options; /* with what its attempts have learned */
     struct kw_txn_summary summary;
     char id[KW_TXN_ID_SIZE];
     long long since_ms; /* its start, which is its priority for reservations */
@@ -166,8 +167,7 @@ struct kw_txn {
     const char *lock_failure; /* static; why a node rejected the locks */
     struct kw_str last_error; /* owned; from an unavailable node */
     bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
-    bool lacks_module;        /* only a single read can still run, in a script */
-    bool tries_reads, wants_token, token_failed, has_moved, watches_consumed;
+    bool tries_reads, token_failed, has_moved, watches_consumed;
 
     struct kw_txn_attempt attempt;
     struct kw_txn_hops hops;
@@ -234,10 +234,6 @@ void kw_txn_end_recovery_check(struct kw_txn *txn);
 /* Writes the ID of a new attempt. module/txn/steps_internal.h describes it. */
 void kw_txn_set_id(struct kw_txn *txn);
 
-bool kw_txn_spans_shards(const struct kw_txn *txn);
-/* The home shard's keys are not locked before BEGIN, so their slots can migrate in the meantime. */
-bool kw_txn_has_unlocked_remote_key(const struct kw_txn *txn);
-
 /* Sets txn->prefix to the common prefix of the program's keys. */
 void kw_txn_find_prefix(struct kw_txn *txn);
 
@@ -261,9 +257,6 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
 
 /* Gives each command that was added to the program an empty entry in txn->replies, which has `count` so far. */
 void kw_txn_grow_replies(struct kw_txn *txn, size_t count);
-
-/* Gives the next attempt more time than the late one has taken. */
-void kw_txn_extend_deadline(struct kw_txn *txn);
 
 /* Returns true if a heartbeat has renewed the record, or has found none that a recovery could be timing. */
 bool kw_txn_delays_recovery(const struct kw_arg *reply);

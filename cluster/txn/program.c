@@ -119,24 +119,18 @@ static void add_source(struct kw_txn_program *program, const struct kw_arg *sha1
     kw_str_append(&source->text, text->data, text->len);
 }
 
-static void add_script_call(struct kw_txn_program *program, const struct kw_arg *sha1, bool read_only,
-                            const struct kw_arg *args, size_t count) {
+void kw_txn_program_add_script(struct kw_txn_program *program, struct kw_arg sha1, const struct kw_arg *source,
+                               bool read_only, const struct kw_arg *args, size_t count) {
     struct kw_txn_command *command = begin_command(program, KW_TXN_SCRIPT);
     long long key_count = 0;
+    if (source) add_source(program, &sha1, source); /* a record stores the sources separately */
     (void)kw_arg_int(&args[0], &key_count);
     for (size_t i = 1; i < count && (long long)i <= key_count; i++) (void)declare_key(program, command, args[i]);
     program->script_writes |= !read_only;
     kw_str_resp_array(&program->frames, 2 + count);
     kw_str_resp_text(&program->frames, read_only ? "EVALSHA_RO" : "EVALSHA");
-    kw_str_resp_bulk(&program->frames, sha1->data, sha1->len);
+    kw_str_resp_bulk(&program->frames, sha1.data, sha1.len);
     end_command(program, command, args, count);
-}
-
-void kw_txn_program_add_script(struct kw_txn_program *program, const char *sha1, const struct kw_arg *source,
-                               bool read_only, const struct kw_arg *args, size_t count) {
-    const struct kw_arg digest = {sha1, KW_SHA1_HEX};
-    add_source(program, &digest, source);
-    add_script_call(program, &digest, read_only, args, count);
 }
 
 void kw_txn_program_add_reply(struct kw_txn_program *program, const struct kw_arg *reply) {
@@ -170,7 +164,7 @@ static bool load_command(struct kw_txn_program *program, struct kw_resp_reader *
     for (size_t i = 0; i < argc; i++) argv[i] = kw_resp_take_string(frames);
     const struct kw_command *cmd = argc && !frames->failed ? kw_command_resolve(argv, argc) : NULL;
     if (cmd && cmd->traits & KW_TRAIT_SCRIPT_DIGEST && argc >= 3) {
-        add_script_call(program, &argv[1], cmd->flags & KW_CMD_READONLY, argv + 2, argc - 2);
+        kw_txn_program_add_script(program, argv[1], NULL, cmd->flags & KW_CMD_READONLY, argv + 2, argc - 2);
     } else if (cmd) {
         kw_txn_program_add_command(program, cmd, argv, argc);
     }

@@ -90,7 +90,7 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
                                 size_t argc);
 
 /* Appends a call of a script. `args` starts with numkeys, which must be valid. Everything is copied. */
-void kw_txn_program_add_script(struct kw_txn_program *program, const char *sha1, const struct kw_arg *source,
+void kw_txn_program_add_script(struct kw_txn_program *program, struct kw_arg sha1, const struct kw_arg *source,
                                bool read_only, const struct kw_arg *args, size_t count);
 
 /* Appends a command that only replies. `reply` is one line of RESP: a status or an error. */

@@ -12,8 +12,7 @@ void kw_txn_continue_from_record(struct kw_txn *txn) {
     txn->progress_us = txn->time.now_us;
     kw_txn_rewind_hops(&txn->hops);
     kw_slot_set_add(&txn->attempt.locked, txn->home_slot);
-    if (txn->attempt.has_token)
-        kw_slot_set_add(&txn->attempt.locked, kw_slot_of_key(KW_TXN_TOKEN, strlen(KW_TXN_TOKEN)));
+    if (txn->attempt.has_token) kw_slot_set_add(&txn->attempt.locked, KW_TXN_TOKEN_SLOT);
     for (size_t i = 0; i < txn->program.key_count && txn->recovering; i++) {
         kw_slot_set_add(&txn->attempt.locked, txn->program.keys[i]->slot);
     }
@@ -36,25 +35,21 @@ void kw_txn_end_recovery_check(struct kw_txn *txn) {
 }
 
 static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_program *program,
-                                    const struct kw_txn_options *options, const struct kw_txn_time *time,
-                                    long long *deadline_ms) {
-    struct kw_txn_id_fields fields = {0};
-    if (!kw_txn_is_id(id)) return NULL;
+                                    const struct kw_txn_options *options, const struct kw_txn_time *time) {
+    struct kw_txn_id_fields fields = kw_txn_parse_id(*id);
+    if (!fields.is_valid) return NULL;
     struct kw_txn *txn = kw_txn_create(program, options, time);
     memcpy(txn->id, id->data, id->len);
-    (void)kw_txn_parse_id(txn->id, &fields);
     txn->home_slot = fields.home_slot;
     txn->attempt.has_token = fields.has_token;
     txn->attempt.token_len = fields.excludes_all ? 0 : SIZE_MAX;
     txn->since_ms = fields.start_ms;
-    *deadline_ms = fields.deadline_ms;
     return txn;
 }
 
 struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *program,
                              const struct kw_txn_options *options, const struct kw_txn_time *time) {
-    long long deadline_ms;
-    struct kw_txn *txn = create_for_id(id, program, options, time, &deadline_ms);
+    struct kw_txn *txn = create_for_id(id, program, options, time);
     if (!txn) return NULL;
     txn->summary.attempts = 1;
     txn->since_ms = time->wall_ms;
@@ -65,14 +60,11 @@ struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *pro
 
 struct kw_txn *kw_txn_recover(const struct kw_arg *id, unsigned slot, const struct kw_txn_options *options,
                               const struct kw_txn_time *time) {
-    long long deadline_ms;
-    struct kw_txn *txn = create_for_id(id, &(struct kw_txn_program){.resp = 2}, options, time, &deadline_ms);
-    if (!txn) return NULL;
+    long long deadline_ms = kw_txn_parse_id(*id).deadline_ms;
     /* A deadline far in the future comes from a skewed clock. An early recovery is safe. */
-    if (deadline_ms >= time->wall_ms && deadline_ms <= time->wall_ms + KW_TXN_MAX_DEADLINE_MS) {
-        kw_txn_free(txn);
-        return NULL;
-    }
+    if (deadline_ms >= time->wall_ms && deadline_ms <= time->wall_ms + KW_TXN_MAX_DEADLINE_MS) return NULL;
+    struct kw_txn *txn = create_for_id(id, &(struct kw_txn_program){.resp = 2}, options, time);
+    if (!txn) return NULL;
     txn->recovering = txn->replied = txn->crash.is_possible = true;
     txn->seen_slot = (uint16_t)slot;
     kw_txn_enter(txn, KW_PHASE_RESOLVING, 0);

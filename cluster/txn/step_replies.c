@@ -210,9 +210,8 @@ static void take_id(char id[KW_TXN_ID_SIZE], struct kw_arg text) {
  * victim is the youngest transaction without a token, or else the youngest one that has left its prefix.
  */
 static bool yields(const struct kw_txn *txn, bool other_has_left_prefix) {
-    struct kw_txn_id_fields other;
     int own_rank = txn->attempt.has_token ? 2 - kw_txn_has_left_prefix(txn) : 0;
-    int other_rank = kw_txn_parse_id(txn->wait.inspected, &other) && other.has_token ? 2 - other_has_left_prefix : 0;
+    int other_rank = kw_txn_parse_id(kw_arg_of(txn->wait.inspected)).has_token ? 2 - other_has_left_prefix : 0;
     return own_rank == other_rank ? strcmp(txn->wait.inspected, txn->id) < 0 : own_rank < other_rank;
 }
 
@@ -239,7 +238,7 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
         break;
     case KW_PHASE_COPYING:
         set_text(step->call.read_only ? &txn->hops.copy->next_to : &txn->hops.copy->stored,
-                 kw_resp_take_string(reader));
+                   kw_resp_take_string(reader));
         if (step->call.read_only) set_text(&txn->hops.copy->next_part, kw_resp_take_string(reader));
         break;
     case KW_PHASE_ACQUIRING:
@@ -272,7 +271,7 @@ static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
         return;
     }
     if (!kw_arg_is(&obstacle, "OK")) txn->lock_failure = kw_txn_lock_failure(parse_status(obstacle));
-    txn->wants_token = true;
+    txn->options.takes_token = true;
     txn->summary.used_remote |= kw_txn_shard(txn, slot) != kw_txn_shard(txn, txn->home_slot);
 }
 
@@ -340,14 +339,6 @@ static void take_silence(struct kw_txn *txn, bool was_recorded) {
     txn->crash.is_possible |= ++txn->crash.unanswered > 1 || !is_plain_read || txn->attempt.committed;
     txn->crash.ticket += was_recorded;
     txn->hops.failures += was_recorded && txn->program.needs_hops;
-}
-
-void kw_txn_extend_deadline(struct kw_txn *txn) {
-    if (txn->deadline_ms == KW_TXN_MAX_DEADLINE_MS) return;
-    uint64_t taken_ms = (txn->time.now_us - txn->attempt.started_us) / 1000;
-    if (taken_ms >= txn->deadline_ms) txn->summary.late_us = txn->time.now_us; /* otherwise, a clock is skewed */
-    uint64_t next_ms = 2 * (taken_ms > txn->deadline_ms ? taken_ms : txn->deadline_ms);
-    txn->deadline_ms = next_ms < KW_TXN_MAX_DEADLINE_MS ? (unsigned)next_ms : KW_TXN_MAX_DEADLINE_MS;
 }
 
 static void report_conflict(const struct kw_txn *txn, const struct kw_txn_step *step) {

@@ -72,23 +72,6 @@ struct kw_arg kw_txn_token_prefix(const struct kw_txn *txn) {
 
 /* ---- Building blocks */
 
-bool kw_txn_spans_shards(const struct kw_txn *txn) {
-    unsigned home = kw_txn_shard(txn, txn->home_slot);
-    for (size_t i = 0; i < txn->program.key_count; i++) {
-        if (kw_txn_shard(txn, txn->program.keys[i]->slot) != home) return true;
-    }
-    return false;
-}
-
-bool kw_txn_has_unlocked_remote_key(const struct kw_txn *txn) {
-    unsigned home = kw_txn_shard(txn, txn->home_slot);
-    for (size_t i = 0; i < txn->program.key_count && !txn->tries_home; i++) {
-        unsigned slot = txn->program.keys[i]->slot;
-        if (kw_txn_shard(txn, slot) != home && !kw_slot_set_has(&txn->attempt.locked, slot)) return true;
-    }
-    return false;
-}
-
 void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot) {
     kw_str_append_text(out, "keyway:{");
     kw_str_append(out, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
@@ -105,22 +88,21 @@ void kw_txn_set_id(struct kw_txn *txn) {
     KW_ASSERT(len < KW_TXN_ID_SIZE);
 }
 
-bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields) {
-    char *rest;
+struct kw_txn_id_fields kw_txn_parse_id(struct kw_arg text) {
+    char id[KW_TXN_ID_SIZE], *rest;
+    snprintf(id, sizeof(id), "%.*s", (int)text.len, text.data);
     long long deadline_ms = strtoll(id, &rest, 10);
     long slot = rest > id && *rest == '-' ? strtol(rest + 1, &rest, 10) : -1;
-    if (slot < 0 || slot >= KW_SLOT_COUNT || *rest != '-') return false;
+    if (slot < 0 || slot >= KW_SLOT_COUNT || *rest != '-' || text.len >= sizeof(id))
+        return (struct kw_txn_id_fields){0};
     const char *plus = strchr(rest, '+');
     long long length_ms = plus ? (uint16_t)strtoul(plus + 1, NULL, 10) : KW_TXN_DEADLINE_MS;
-    *fields = (struct kw_txn_id_fields){deadline_ms > length_ms ? deadline_ms - length_ms : 0, deadline_ms,
-                                        (uint16_t)slot, rest[1] == 'T' || rest[1] == 'P', rest[1] == 'T'};
-    return true;
-}
-
-bool kw_txn_is_id(const struct kw_arg *id) {
-    char text[KW_TXN_ID_SIZE];
-    snprintf(text, sizeof(text), "%.*s", (int)id->len, id->data);
-    return id->len < KW_TXN_ID_SIZE && kw_txn_parse_id(text, &(struct kw_txn_id_fields){0});
+    return (struct kw_txn_id_fields){deadline_ms > length_ms ? deadline_ms - length_ms : 0,
+                                     deadline_ms,
+                                     (uint16_t)slot,
+                                     rest[1] == 'T' || rest[1] == 'P',
+                                     rest[1] == 'T',
+                                     true};
 }
 
 void kw_txn_step_free(struct kw_txn_step *step) {
@@ -222,17 +204,13 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     kw_str_deinit(&header->keys);
 }
 
-static unsigned token_slot(void) {
-    return kw_slot_of_key(KW_TXN_TOKEN, strlen(KW_TXN_TOKEN));
-}
-
 static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header) {
     struct kw_arg prefix = kw_txn_token_prefix(txn);
     struct kw_str name = {0};
     kw_str_append_text(&name, KW_TXN_TOKEN);
     kw_str_append(&name, prefix.data, prefix.len);
     add_key(header, (struct kw_arg){name.data, name.len});
-    add_slot(step, token_slot());
+    add_slot(step, KW_TXN_TOKEN_SLOT);
     kw_str_deinit(&name);
 }
 
@@ -419,7 +397,7 @@ static void plan_read(struct kw_txn *txn) {
     }
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         watch_shard_keys(txn, step);
-        if (txn->lacks_module) {
+        if (txn->options.lacks_module) {
             put_read_without_module(txn, step);
             continue;
         }
@@ -441,7 +419,7 @@ static void plan_lock(struct kw_txn *txn) {
         unsigned slot = txn->program.keys[i]->slot;
         if (txn->attempt.locks_home || kw_txn_shard(txn, slot) != home) step_for(txn, slot);
     }
-    const struct kw_txn_step *token_step = txn->attempt.has_token ? step_for(txn, token_slot()) : NULL;
+    const struct kw_txn_step *token_step = txn->attempt.has_token ? step_for(txn, KW_TXN_TOKEN_SLOT) : NULL;
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         struct header header = new_header(txn, "lock");
         header.reserve_ms = txn->reserve_ms;
@@ -473,7 +451,7 @@ static void plan_begin(struct kw_txn *txn) {
     set_flag(&header, "needs_memory", program->needs_memory && (!is_lone_script || txn->summary.distributed));
     set_flag(&header, "limits_memory", program->needs_memory && is_lone_script);
     set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
-    set_flag(&header, "may_restart", !txn->wants_token || txn->tries_reads);
+    set_flag(&header, "may_restart", !txn->options.takes_token || txn->tries_reads);
     put_header(step, &header, program->resp);
     if (program->needs_hops) {
         put_hop(txn, step, program->command_count);
@@ -597,8 +575,8 @@ struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn) {
 }
 
 static void plan_inspect(struct kw_txn *txn) {
-    struct kw_txn_id_fields other;
-    if (!kw_txn_parse_id(txn->wait.inspected, &other)) return;
+    struct kw_txn_id_fields other = kw_txn_parse_id(kw_arg_of(txn->wait.inspected));
+    if (!other.is_valid) return;
     struct header header = new_header(txn, "inspect");
     header.id = txn->wait.inspected;
     header.home_slot = other.home_slot;
@@ -666,15 +644,8 @@ void kw_txn_plan_steps(struct kw_txn *txn) {
     }
 }
 
-struct kw_str kw_txn_sample_request(const uint16_t *slots, size_t count) {
-    KW_ASSERT(count > 0);
-    struct kw_txn_step step = {.slots = {(char *)slots, count * sizeof(*slots), 0}};
-    put_header(&step, &(struct header){.step = "sample", .id = "0-0"}, 2);
-    return step.call.request;
-}
-
-struct kw_str kw_txn_node_request(const char *step, const char *id) {
-    struct kw_txn_step built = {0};
+struct kw_str kw_txn_node_request(const char *step, const char *id, const uint16_t *slots, size_t count) {
+    struct kw_txn_step built = {.slots = {(char *)slots, count * sizeof(*slots), 0}};
     put_header(&built, &(struct header){.step = step, .id = id}, 2);
     return built.call.request;
 }

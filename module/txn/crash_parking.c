@@ -12,6 +12,8 @@
  * A parked transaction holds two more locks in each of its slots: KW_PARKED_LOCK followed by its ID, and KW_PARKED_LOCK
  * itself unless another parked transaction has it.
  */
+#include <stdio.h>
+
 #include "module/txn/steps_internal.h"
 
 enum {
@@ -25,7 +27,7 @@ static kw_text state_of(kw_step *s, int slot, kw_text id) {
     return kw_slot_key(&s->scratch, slot, "txn:", id);
 }
 
-static long long number_in(kw_step *s, kw_text hash, kw_text field, long long otherwise) {
+long long kw_step_get_count(kw_step *s, kw_text hash, kw_text field, long long otherwise) {
     uint64_t number;
     return kw_text_to_number(s->server->get_field(&s->scratch, hash, field), INT32_MAX, &number) ? (long long)number
                                                                                                  : otherwise;
@@ -45,11 +47,6 @@ static kw_text text_of(const char *string) {
     return (kw_text){string, strlen(string)};
 }
 
-static void copy_name(char name[KW_MAX_ID_LENGTH + 1], kw_text text) {
-    memcpy(name, text.bytes, text.length);
-    name[text.length] = '\0';
-}
-
 /* A node has one recorded attempt at a time, so that its death counts against only one transaction. */
 static bool take_turn(kw_step *s, int slot) {
     kw_step_node *node = s->server->node;
@@ -59,8 +56,8 @@ static bool take_turn(kw_step *s, int slot) {
         if (kw_step_is_local(s, node->turn.slot))
             kw_step_set_fields(s, state_of(s, node->turn.slot, text_of(node->turn.id)), LIST(TEXT("attempt"), {0}));
     }
-    copy_name(node->turn.id, s->id);
-    copy_name(node->turn.ticket, s->ticket);
+    snprintf(node->turn.id, sizeof node->turn.id, "%.*s", (int)s->id.length, s->id.bytes);
+    snprintf(node->turn.ticket, sizeof node->turn.ticket, "%.*s", (int)s->ticket.length, s->ticket.bytes);
     node->turn.slot = slot;
     node->turn.since_ms = now;
     return true;
@@ -77,7 +74,7 @@ bool kw_step_check_attempt(kw_step *s, int slot) {
     kw_step_node *node = s->server->node;
     if (!s->flags.repeated && !node_is_newer(s)) return true;
     kw_text state = state_of(s, slot, s->id), attempt = s->server->get_field(&s->scratch, state, TEXT("attempt"));
-    long long failures = number_in(s, state, TEXT("failures"), -1);
+    long long failures = kw_step_get_count(s, state, TEXT("failures"), -1);
     if (!s->flags.repeated) return kw_step_check(s, failures < 0, "QUEUED");
     if (failures < 0) {
         /* The first attempt has no record. It counts if this node has replaced the one that may have received it. */
@@ -92,7 +89,7 @@ bool kw_step_check_attempt(kw_step *s, int slot) {
     }
     failures += has_failed(s, attempt);
     kw_text count = kw_arena_integer(&s->scratch, failures);
-    if (failures >= number_in(s, state, TEXT("limit"), MAX_FAILURES)) {
+    if (failures >= kw_step_get_count(s, state, TEXT("limit"), MAX_FAILURES)) {
         kw_step_set_fields(s, state, LIST(TEXT("failures"), count, TEXT("attempt"), TEXT("")));
         return kw_step_check(s, false, "PARKED");
     }
@@ -105,7 +102,7 @@ bool kw_step_check_attempt(kw_step *s, int slot) {
 
 long long kw_step_share_failures(kw_step *s, kw_text hop) {
     kw_text record = state_of(s, s->home_slot, s->id), field = kw_arena_join(&s->scratch, LIST(TEXT("failures:"), hop));
-    long long stored = s->flags.repeated ? number_in(s, record, field, 0) : 0;
+    long long stored = s->flags.repeated ? kw_step_get_count(s, record, field, 0) : 0;
     if (stored >= s->known_failures) return stored;
     kw_step_set_fields(s, record, LIST(field, kw_arena_integer(&s->scratch, s->known_failures)));
     return s->known_failures;
@@ -152,7 +149,7 @@ void kw_slot_unpark(kw_step *s, int slot) {
 
 void kw_slot_retry(kw_step *s, int slot) {
     kw_text state = state_of(s, slot, s->id);
-    long long failures = number_in(s, state, TEXT("failures"), 0);
+    long long failures = kw_step_get_count(s, state, TEXT("failures"), 0);
     if (failures >= MAX_FAILURES)
         kw_step_set_fields(s, state, LIST(TEXT("limit"), kw_arena_integer(&s->scratch, failures + 1)));
     kw_slot_unpark(s, slot);
@@ -187,7 +184,7 @@ static void reply_with_holder(kw_step *s, int slot, const holder *held) {
     kw_buffer_bulk(&s->reply, held->id);
     kw_buffer_header(&s->reply, ':', slot);
     kw_buffer_header(&s->reply, ':', kw_step_is_parked(s, slot, held->id));
-    kw_buffer_header(&s->reply, ':', number_in(s, state, TEXT("failures"), 0));
+    kw_buffer_header(&s->reply, ':', kw_step_get_count(s, state, TEXT("failures"), 0));
     kw_buffer_header(&s->reply, ':', is_named && has_written(s, state));
     kw_buffer_bulk(&s->reply, s->server->get_field(&s->scratch, state, TEXT("waits_for")));
     kw_buffer_bulk(&s->reply, s->server->get_field(&s->scratch, state, TEXT("protocol")));

@@ -377,11 +377,6 @@ static kw_text record_field(kw_step *s, kw_text field) {
     return s->server->get_field(&s->arena, record_name(s), field);
 }
 
-static long long heartbeat(kw_step *s) {
-    uint64_t count;
-    return kw_text_to_number(record_field(s, TEXT("heartbeat")), INT64_MAX - 1, &count) ? (long long)count : 0;
-}
-
 /*
  * Shows that the coordinator is alive, and records which transaction it is waiting for, if any. Also reports whether
  * the given hop has already run in the home slot, which happens when another coordinator has broken a deadlock,
@@ -392,7 +387,7 @@ static void step_renew(kw_step *s) {
     if (!kw_step_check_request(s, true) || !kw_step_check_local(s, s->home_slot) ||
         !kw_step_check(s, record_field(s, TEXT("protocol")).bytes, "GONE"))
         return;
-    kw_text count = kw_arena_integer(&s->arena, heartbeat(s) + 1);
+    kw_text count = kw_arena_integer(&s->arena, kw_step_get_count(s, record_name(s), TEXT("heartbeat"), 0) + 1);
     kw_step_set_fields(s, record_name(s), LIST(TEXT("heartbeat"), count, TEXT("waits_for"), waits_for));
     kw_buffer_header(&s->reply, ':', record_field(s, hop).bytes != NULL);
     kw_buffer_header(&s->reply, ':', kw_step_share_failures(s, hop));
@@ -428,7 +423,7 @@ static void step_resolve(kw_step *s) {
     }
     if (s->flags.take_over) leave_tombstone(s, s->home_slot, TEXT("GONE"));
     kw_step_status(s, "COMMITTED");
-    kw_buffer_header(&s->reply, ':', heartbeat(s));
+    kw_buffer_header(&s->reply, ':', kw_step_get_count(s, record_name(s), TEXT("heartbeat"), 0));
     if (s->flags.wants_program) reply_with_program(s);
 }
 

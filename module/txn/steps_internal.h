@@ -138,6 +138,7 @@ bool kw_step_is_local(kw_step *s, int slot);
 /* Fails the step unless `succeeded`. */
 void kw_step_require(kw_step *s, bool succeeded);
 void kw_step_set_fields(kw_step *s, kw_text hash, kw_list pairs);
+long long kw_step_get_count(kw_step *s, kw_text hash, kw_text field, long long otherwise);
 
 kw_text kw_lock_hash(kw_step *s, int slot); /* its name, in `scratch` */
 kw_lock kw_lock_parse(kw_text value);

@@ -162,7 +162,8 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
         program->runtime = kw_script_runtime(worker->scripts.cache, script);
         job->embedded = kw_script_retain(script);
     }
-    kw_txn_program_add_script(program, script->name, &script->text, read_only, args, count);
+    kw_txn_program_add_script(program, (struct kw_arg){script->name, KW_SHA1_HEX}, &script->text, read_only, args,
+                              count);
     if (program->prefetch_prefix.len == 0)
         append_prefetch_prefix(kw_session_of(job->client->pipeline), kw_txn_program_first_key(program),
                                &program->prefetch_prefix);
@@ -251,7 +252,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
     struct kw_txn_job job = {.program.resp = kw_request_resp(req), .client = req};
     struct kw_arg name = kw_txn_forwarded_name(argv[WRAPPED_REQUEST_ARG]),
                   id = parse_handoff(line, "-KWSUSPENDED ", name);
-    bool restarts = parse_handoff(line, "-KWRESTART ", name).data, suspended = id.data && kw_txn_is_id(&id);
+    bool restarts = parse_handoff(line, "-KWRESTART ", name).data, suspended = id.data && kw_txn_parse_id(id).is_valid;
     if (suspended) job.resumed_id = id;
     struct kw_script *script = kw_script_of_digest(worker->scripts.cache, call[1]); /* it may have been flushed */
     if (!script->text.data && !kw_script_is_loaded(worker->scripts.cache, script)) script = NULL;

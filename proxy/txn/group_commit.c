@@ -30,12 +30,12 @@ static bool can_append(const struct kw_txn_batch *batch, const struct kw_txn_bat
            batch->bytes + other->bytes <= MAX_BYTES;
 }
 
-static void append(struct kw_txn_batch *batch, const struct kw_txn_batch *other) {
-    *(batch->first ? &batch->last->next : &batch->first) = other->first;
-    batch->last = other->last;
-    batch->count += other->count;
-    batch->keys += other->keys;
-    batch->bytes += other->bytes;
+static void append(struct kw_txn_batch *batch, struct kw_txn_batch other) {
+    *(batch->first ? &batch->last->next : &batch->first) = other.first;
+    batch->last = other.last;
+    batch->count += other.count;
+    batch->keys += other.keys;
+    batch->bytes += other.bytes;
 }
 
 /* ---- On the client's worker */
@@ -46,9 +46,8 @@ bool kw_txn_batch_has_room(const struct kw_txn_scheduler *scheduler, const struc
 }
 
 void kw_txn_batch_add(struct kw_txn_scheduler *scheduler, struct kw_queued_txn *queued) {
-    const struct kw_txn_batch other = batch_of(queued);
     kw_request_begin_async(scheduler->worker, queued->job.client);
-    append(&scheduler->pipelined, &other);
+    append(&scheduler->pipelined, batch_of(queued));
 }
 
 static void finish_member(struct kw_worker *worker, void *ctx) {
@@ -78,8 +77,7 @@ static void start_batch(struct kw_worker *worker, void *ctx) {
     struct kw_txn_batch batch = {0};
     struct kw_txn_program program = {.is_multi = true};
     for (struct kw_queued_txn *queued = ctx; queued; queued = queued->next) {
-        const struct kw_txn_batch other = batch_of(queued);
-        append(&batch, &other);
+        append(&batch, batch_of(queued));
         queued->arrived_us = time.now_us;
         queued->first_command = program.command_count;
         program.resp = queued->job.program.resp;
@@ -139,7 +137,7 @@ void kw_txn_batch_absorb(struct kw_txn_run *run, struct kw_txn_run *other) {
     for (struct kw_queued_txn *queued = other->batch.first; queued; queued = queued->next)
         queued->first_command += kw_txn_program_of(run->txn)->command_count;
     kw_txn_absorb(run->txn, other->txn);
-    append(&run->batch, &other->batch);
+    append(&run->batch, other->batch);
     kw_txn_run_free(other);
 }
 

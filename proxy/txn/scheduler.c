@@ -156,11 +156,10 @@ static void log_outcome(const struct kw_txn *txn) {
 }
 
 void kw_txn_run_free(struct kw_txn_run *run) {
-    struct kw_txn_scheduler *scheduler = run->scheduler;
     LIST_REMOVE(run, entry);
     kw_txn_queue_leave(run);
     log_outcome(run->txn);
-    scheduler->worker->stats.txn_recoveries +=
+    run->scheduler->worker->stats.txn_recoveries +=
         kw_txn_summary_of(run->txn)->recovered && !kw_txn_summary_of(run->txn)->parked;
     kw_watch_set_free(run->job.watches);
     kw_watch_set_free(run->read_watches);

@@ -75,7 +75,7 @@ static void sample_locks(struct kw_worker *worker, void *ctx) {
     KW_ASSERT(sweep->slot_count > 0);
     struct kw_node *node = kw_worker_owner(worker, sweep->slots[0]);
     struct kw_link *link = node && !node->failed && !worker->draining ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
-    struct kw_str request = kw_txn_sample_request(sweep->slots, sweep->slot_count);
+    struct kw_str request = kw_txn_node_request("sample", "0-0", sweep->slots, sweep->slot_count);
     sweep->call.on_reply = on_holders;
     if (!link || kw_link_call_command(link, &sweep->call, "KW.STEP_RO %.*s", KW_ARG(request))) kw_free(sweep);
     kw_str_deinit(&request);

@@ -399,7 +399,7 @@ static void add_script(struct kw_txn_program *program, const struct client *clie
                                   arg_of(declares ? client->second : entry), arg_of(declares ? entry : client->second)};
     char sha1[KW_SHA1_HEX + 1];
     kw_sha1_hex(source.data, source.len, sha1);
-    kw_txn_program_add_script(program, sha1, &source, client->workload == READ, args, KW_ARRAY_LEN(args));
+    kw_txn_program_add_script(program, kw_arg_of(sha1), &source, client->workload == READ, args, KW_ARRAY_LEN(args));
     /* A recovery never has the embedded script, so one transaction can use both runtimes. */
     if (random_below(2)) program->runtime = runtime_of(source.data);
 }
@@ -570,7 +570,7 @@ static void run_step(unsigned shard, const char *sha1, const struct kw_str *args
 }
 
 static void run_operator_step(unsigned shard, const char *step, const char *id) {
-    struct kw_str request = kw_txn_node_request(step, id);
+    struct kw_str request = kw_txn_node_request(step, id, NULL, 0);
     if (tracing) printf("%9.3f operator shard %u : %s %s\n", (double)world.now_us / MS, shard, step, id);
     run_step(shard, "", &request, "KW.STEP");
     kw_str_deinit(&request);
@@ -579,14 +579,14 @@ static void run_operator_step(unsigned shard, const char *step, const char *id) 
 /* Does what `keyway-cli transactions` does. After one retry in vain, it aborts the killer, or removes the cause. */
 static void resolve_parked(unsigned slot) {
     struct kw_str lock_hash = {0};
-    struct kw_txn_id_fields fields;
     char id[KW_TXN_ID_SIZE];
     kw_txn_append_lock_hash(&lock_hash, slot);
     call_model("parked", "s", lock_hash.data);
     kw_str_deinit(&lock_hash);
     if (!lua_toboolean(lua, RESULT)) return;
     snprintf(id, sizeof(id), "%s", lua_tostring(lua, RESULT));
-    assert_true(kw_txn_parse_id(id, &fields));
+    struct kw_txn_id_fields fields = kw_txn_parse_id(kw_arg_of(id));
+    assert_true(fields.is_valid);
     bool is_killer = world.killer.exists && strstr(id, world.killer.name);
     bool gives_up = is_killer && world.killer.deaths > 2, aborts = gives_up && random_below(2);
     if (!is_killer && !world.fails_over) world.violation = "an innocent transaction was parked";
