@@ -51,8 +51,11 @@ static kw_text text_of(const char *string) {
 static bool take_turn(kw_step *s, int slot) {
     kw_step_node *node = s->server->node;
     long long now = s->server->now_ms();
+    /* Each missed turn makes the next ones longer. Otherwise, slow coordinators would take each other's forever. */
+    node->turn.misses = (now - node->turn.missed_ms < NEW_PRIMARY_MS ? node->turn.misses : 0) + s->flags.recorded;
+    if (s->flags.recorded) node->turn.missed_ms = now;
     if (node->turn.ticket[0] && !kw_text_equals(text_of(node->turn.ticket), s->ticket)) {
-        if ((uint64_t)(now - node->turn.since_ms) < TURN_MS) return false;
+        if ((uint64_t)(now - node->turn.since_ms) < (uint64_t)(1 + node->turn.misses) * TURN_MS) return false;
         if (kw_step_is_local(s, node->turn.slot))
             kw_step_set_fields(s, state_of(s, node->turn.slot, text_of(node->turn.id)), LIST(TEXT("attempt"), {0}));
     }

@@ -51,7 +51,7 @@
     X(at_home)          /* the hop starts at the transaction record */                                                 \
     X(has_written)      /* an earlier hop has written */                                                               \
     X(has_more)         /* more commands follow those in the request */                                                \
-    X(releases)         /* the last hop releases the request's slots */                                                \
+    X(releases)         /* a finished transaction releases its slots */                                                \
     X(deadlocked)       /* the calls that wait for the request's other key fail */                                     \
     X(takes_lock)       /* the hop may lock its first key itself */                                                    \
     X(leaves_tombstone) /* no delayed hop may do that anymore */                                                       \
@@ -103,6 +103,7 @@ struct kw_step {
     int probed[KW_PROBED_SLOTS]; /* a cache: one more than a slot, negated if it is not local */
     bool is_serving;             /* the node has accepted a key in this step */
     bool keeps_alive;            /* the keys that it releases must not expire before it ends */
+    bool has_finished;           /* it has released locks that the transaction is done with */
     kw_hop *hop;                 /* NULL for other steps */
 };
 
