@@ -15,7 +15,7 @@
 #include "proxy/upstream/upstream.h"
 
 enum { SWEEP_US = 200 * 1000, IDLE_SWEEP_US = 5 * 1000 * 1000, MAX_SAMPLED_SLOTS = 64 };
-enum { GRACE_FACTOR = 32, MAX_GRACE_MS = 5000 };
+enum { GRACE_FACTOR = 32, MAX_SPARED_AGE_MS = 4500 };
 
 struct sweep {
     struct kw_internal_call call;
@@ -41,9 +41,9 @@ static void recover(const struct sweep *sweep, const struct kw_arg *id, unsigned
     struct kw_txn_scheduler *scheduler = sweep->scheduler;
     struct kw_txn_time time = kw_txn_now(scheduler->worker);
     uint64_t grace_ms = GRACE_FACTOR * (time.now_us - sweep->start_us) / 1000;
-    /* An ID starts with its deadline. A future one wraps around, and is left to kw_txn_recover(). */
-    uint64_t overdue_ms = (uint64_t)time.wall_ms - kw_digits(id->data, id->data + id->len);
-    if (overdue_ms < grace_ms && overdue_ms < MAX_GRACE_MS) return;
+    /* A long deadline is grace enough. A start in the future wraps around, and is left to kw_txn_recover(). */
+    uint64_t age_ms = (uint64_t)(time.wall_ms - kw_txn_parse_id(*id).start_ms);
+    if (age_ms < KW_TXN_DEADLINE_MS + grace_ms && age_ms < MAX_SPARED_AGE_MS) return;
     for (const struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) {
         if (kw_arg_is(id, kw_txn_id(run->txn))) return;
     }
