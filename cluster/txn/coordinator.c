@@ -20,7 +20,7 @@ enum {
     MAX_RELEASE_RETRIES = 8, /* the sweeper releases the rest */
     MAX_WAIT_CHAIN = 32,
     NEW_KEYS_PER_HOP = 10, /* for 'cross-slot-max-hops', which must not stop a long loop that makes progress */
-    WATCHED_DEADLINE_MS = 4000,
+    LONG_DEADLINE_MS = 4000,
     MAX_BACKOFF_US = 4000,
     MAX_RETRY_DELAY_US = 20000,
     DEADLOCK_CHECK_US = 50 * 1000,
@@ -109,8 +109,7 @@ static void repeat(struct kw_txn *txn, uint64_t max_delay_us) {
     uint64_t delay_us = txn->retries < 8 ? 250ULL << txn->retries : max_delay_us;
     bool abandoned = txn->time.now_us > txn->progress_us + txn->options.timeout_us + txn->time.paused_us + ABANDON_US;
     txn->retries++;
-    kw_txn_enter(txn, abandoned ? KW_PHASE_FINISHED : txn->phase,
-                 txn->time.now_us + (delay_us < max_delay_us ? delay_us : max_delay_us));
+    kw_txn_enter(txn, abandoned ? KW_PHASE_FINISHED : txn->phase, txn->time.now_us + MIN(delay_us, max_delay_us));
 }
 
 static void release(struct kw_txn *txn, bool home_first) {
@@ -161,6 +160,8 @@ void kw_txn_drop_copy(struct kw_txn *txn) {
 
 static void reset_attempt(struct kw_txn *txn) {
     txn->summary.attempts++;
+    /* The watches can be checked only once, so an attempt that is late makes EXEC return a null. */
+    if (txn->options.client_watches || txn->time.is_slow) txn->deadline_ms = MAX(txn->deadline_ms, LONG_DEADLINE_MS);
     txn->attempt = (struct kw_txn_attempt){.started_us = txn->time.now_us};
     kw_txn_rewind_hops(&txn->hops);
     txn->hops.has_written = txn->hops.locked_on_demand = txn->hops.deadlocked = txn->hops.takes_lock =
@@ -258,9 +259,9 @@ static void record_conflict(struct kw_txn *txn) {
 static void extend_deadline(struct kw_txn *txn) {
     if (txn->deadline_ms == KW_TXN_MAX_DEADLINE_MS) return;
     uint64_t taken_ms = (txn->time.now_us - txn->attempt.started_us) / 1000;
-    if (taken_ms >= txn->deadline_ms) txn->summary.late_us = txn->time.now_us; /* otherwise, a clock is skewed */
-    uint64_t next_ms = 2 * (taken_ms > txn->deadline_ms ? taken_ms : txn->deadline_ms);
-    txn->deadline_ms = next_ms < KW_TXN_MAX_DEADLINE_MS ? (unsigned)next_ms : KW_TXN_MAX_DEADLINE_MS;
+    if (taken_ms >= txn->deadline_ms) /* otherwise, a clock is skewed */
+        txn->progress_us = txn->summary.served_us = txn->summary.late_us = txn->time.now_us;
+    txn->deadline_ms = (unsigned)MIN(2 * MAX(taken_ms, txn->deadline_ms), KW_TXN_MAX_DEADLINE_MS);
 }
 
 /* Handles a step before the commit point that has not run. */
@@ -302,6 +303,8 @@ static void schedule_attempt(struct kw_txn *txn) {
 /* Handles the statuses that all phases after the commit point share. Returns true if the phase has succeeded. */
 static bool succeeded(struct kw_txn *txn) {
     if (txn->status == KW_STATUS_OK) return true;
+    if (txn->status == KW_STATUS_RECORDED || txn->status == KW_STATUS_QUEUED) /* the node's turns keep moving */
+        txn->progress_us = txn->summary.served_us = txn->time.now_us;
     if (txn->status == KW_STATUS_GONE) {
         kw_txn_reply_lost(txn);
         release(txn, true);
@@ -364,6 +367,10 @@ static void end_locking(struct kw_txn *txn) {
     bool rejected = txn->status >= KW_STATUS_NOMODULE;
     if (txn->status == KW_STATUS_OK && !txn->replied) {
         txn->attempt.distributed = memcmp(&txn->attempt.locked, &no_slots, sizeof(no_slots)) != 0;
+        txn->attempt.locking_us = txn->time.now_us - txn->attempt.started_us;
+        /* Locks count only after a late BEGIN, which has shown that the home shard is slow, and not down. */
+        if (txn->summary.late_us && txn->summary.late_us == txn->summary.served_us)
+            txn->progress_us = txn->summary.served_us = txn->time.now_us;
         advance(txn, txn->options.client_watches ? KW_PHASE_CHECKING_CLIENT : KW_PHASE_BEGINNING);
     } else if (txn->attempt.has_token && !contended &&
                (rejected || txn->time.now_us - txn->progress_us > TOKEN_WAIT_US)) {
@@ -444,7 +451,7 @@ static void end_beginning(struct kw_txn *txn) {
         abort_attempt(txn);
     } else if (!txn->program.needs_hops) {
         txn->attempt.committed = txn->attempt.distributed;
-        txn->progress_us = txn->time.now_us;
+        txn->progress_us = txn->summary.served_us = txn->time.now_us;
         if (txn->attempt.committed) kw_slot_set_add(&txn->attempt.locked, txn->home_slot);
         advance(txn, KW_PHASE_APPLYING);
     } else if (txn->attempt.committed && !txn->attempt.distributed) {
@@ -640,8 +647,6 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     txn->tries_reads = !program->writes && (!program->script_writes || options->expects_reads);
     txn->tries_home = options->expects_home && program->needs_hops && !options->client_watches;
     KW_ASSERT(!options->copies_keys || (program->command_count == 1 && !txn->tries_home && !options->client_watches));
-    /* The watches can be checked only once, so an attempt that is late makes EXEC return a null. */
-    if (options->client_watches) txn->deadline_ms = WATCHED_DEADLINE_MS;
     return txn;
 }
 
@@ -687,7 +692,8 @@ static bool needs_heartbeat(const struct kw_txn *txn) {
 static uint64_t timeout_us(const struct kw_txn *txn) {
     if (txn->replied || txn->reply.len) return UINT64_MAX;
     uint64_t limit_us = txn->options.timeout_us, due_us = txn->progress_us + limit_us + txn->time.paused_us;
-    uint64_t grace_us = txn->attempt.started_us + (limit_us < RETRY_GRACE_US ? limit_us : RETRY_GRACE_US);
+    uint64_t locking_us = txn->attempt.locking_us; /* shows how slow the nodes are */
+    uint64_t grace_us = txn->attempt.started_us + locking_us + MIN(limit_us, RETRY_GRACE_US + 4 * locking_us);
     return txn->phase == KW_PHASE_BEGINNING && txn->planned && grace_us > due_us ? grace_us : due_us;
 }
 
@@ -727,7 +733,8 @@ void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn
     txn->time = *time;
     if (step == txn->renewal) {
         if (outcome == KW_TXN_REPLIED && kw_txn_delays_recovery(reply) && time->now_us < txn->crash.alone_until_us)
-            txn->crash.alone_until_us = txn->renew_us + (KW_TXN_HEARTBEAT_TIMEOUT_US - KW_TXN_RENEW_US);
+            txn->crash.alone_until_us =
+                MAX(txn->crash.alone_until_us, txn->renew_us + (KW_TXN_HEARTBEAT_TIMEOUT_US - KW_TXN_RENEW_US));
         txn->renewal = NULL;
         kw_txn_step_free(step);
         return;

@@ -32,6 +32,7 @@ struct kw_txn_time {
     uint64_t now_us;    /* monotonic */
     long long wall_ms;  /* affects only fairness and how soon a recovery starts */
     uint64_t paused_us; /* extends the timeout, because this process has recently been paused for this long */
+    bool is_slow;       /* the nodes have recently missed deadlines, so a new attempt gets a long one */
 };
 
 enum kw_txn_locking { KW_TXN_LOCKING_UNKNOWN, KW_TXN_LOCKING_AVAILABLE, KW_TXN_LOCKING_UNAVAILABLE };
@@ -118,6 +119,7 @@ struct kw_txn_summary {
     uint64_t overtaken_us; /* when it last yielded to a transaction that it had not met before, or 0; not a stall */
     uint64_t blocked_us;   /* when a step last met a lock or an unavailable slot, or 0 */
     uint64_t late_us;      /* when an attempt last missed a deadline that could be extended, or 0 */
+    uint64_t served_us;    /* when the nodes last served it or an earlier transaction that it waits for, or 0 */
 };
 
 struct kw_txn;

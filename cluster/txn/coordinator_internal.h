@@ -1,6 +1,8 @@
 /* The coordinator's state, shared by coordinator.c and recovery.c (decisions), step_requests.c and step_replies.c. */
 #pragma once
 
+#include <sys/param.h>
+
 #include "cluster/migration/slot_set.h"
 #include "cluster/txn/coordinator.h"
 
@@ -78,8 +80,8 @@ struct kw_txn_reply {
 
 /* The locks and the commit state of one attempt. Each attempt starts with all zeros. */
 struct kw_txn_attempt {
-    uint64_t started_us;
-    struct kw_slot_set locked; /* slots where it may hold locks */
+    uint64_t started_us, locking_us; /* when it started, and how long its locks took */
+    struct kw_slot_set locked;       /* slots where it may hold locks */
     bool can_lock, has_token;
     size_t token_len; /* of its token's prefix; SIZE_MAX if that is unknown */
     bool distributed; /* it took locks before BEGIN */

@@ -320,6 +320,10 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
         }
         txn->heartbeat = heartbeat;
     }
+    /* See share_progress() in module/txn/steps.c. */
+    if ((status == KW_STATUS_CONFLICT || status == KW_STATUS_RESERVED) && kw_resp_peek(reader) == ':' &&
+        (uint64_t)kw_resp_take_integer(reader) < (txn->time.now_us - txn->progress_us) / 1000)
+        txn->progress_us = txn->summary.served_us = txn->time.now_us;
     if (status != KW_STATUS_ERROR && !reader->failed && !parts.results.failed) return status;
     set_text(&txn->detail, kw_arg_of(malformed));
     return KW_STATUS_ERROR;

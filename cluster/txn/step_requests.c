@@ -461,9 +461,10 @@ static void plan_begin(struct kw_txn *txn) {
         if (!may_write && !txn->attempt.distributed) make_read_only(step);
     }
     step->call.replicate = will_lock || (txn->options.durable && may_write);
-    /* Creating the record counts as the first heartbeat. */
+    /* Creating the record counts as the first heartbeat. No recovery starts before the deadline either. */
     txn->renew_us = txn->time.now_us + KW_TXN_RENEW_US;
-    txn->crash.alone_until_us = txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
+    txn->crash.alone_until_us =
+        MAX(txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US, txn->attempt.started_us + txn->deadline_ms * 1000ULL);
     if (txn->options.client_watches && !txn->watches_consumed) {
         step->call.kind = KW_TXN_CALL_GUARDED_SCRIPT;
         txn->watches_consumed = true;
@@ -606,6 +607,7 @@ void kw_txn_plan_release(struct kw_txn *txn) {
         struct header header = new_header(txn, name);
         if (txn->attempt.retry_after_release) header.reserve_ms = txn->reserve_ms; /* zero drops the reservations */
         set_flag(&header, "home_first", home_first);
+        set_flag(&header, "releases", txn->summary.ran);
         set_flag(&header, "has_token", txn->attempt.has_token);
         put_header(step, &header, txn->program.resp);
         step->call.replicate = home_first;

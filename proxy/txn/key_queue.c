@@ -12,9 +12,11 @@
  * A run that is merely slow keeps its turn, because starting more would make all of them slower.
  *
  * A queue that keeps moving is no reason to fail, so a run's timeout starts over whenever an earlier arrival is
- * served. Later arrivals do not count: traffic that passes a stall must not keep its victims waiting.
+ * served. The nodes report those of other workers and proxies. Later arrivals count only while the run is queued behind
+ * them: traffic that passes a stall must not keep its victims waiting.
  */
 #include <stdatomic.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/hash.h"
@@ -132,10 +134,8 @@ size_t kw_txn_hottest_key(struct kw_worker *worker, const struct kw_txn_program 
     uint32_t now_s = kw_worker_now_s(worker);
     unsigned highest = 0;
     size_t hottest = SIZE_MAX;
-    for (size_t i = 0; i < program->key_count; i++) {
-        unsigned count = kw_contention_of(program->keys[i]->slot, now_s);
-        if (count > highest) highest = count;
-    }
+    for (size_t i = 0; i < program->key_count; i++)
+        highest = MAX(kw_contention_of(program->keys[i]->slot, now_s), highest);
     for (size_t i = 0; i < program->key_count && highest >= KW_CONTENDED; i++) {
         bool is_lower = hottest == SIZE_MAX || program->keys[i]->slot < program->keys[hottest]->slot;
         if (is_lower && kw_contention_of(program->keys[i]->slot, now_s) > highest / 2) hottest = i;
@@ -230,8 +230,22 @@ void kw_txn_queue_add(struct kw_txn_run *run) {
     }
 }
 
+static bool waits_for(const struct kw_txn_run *queued, const struct kw_txn_run *run) {
+    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
+    for (size_t i = 0; i < program->key_count && run->claims.len; i++) {
+        const struct kw_txn_key *key = kw_txn_program_find_key(kw_txn_program_of(queued->txn), program->keys[i]->name);
+        if (key && !is_available(run->scheduler, key->node.hash, use_of(queued, key))) return true;
+    }
+    return run->load && run->load_class == load_class_of(queued) && !has_room(queued);
+}
+
 void kw_txn_queue_note_served(struct kw_txn_run *run) {
-    if (run->arrived_us < run->scheduler->served_us) run->scheduler->served_us = run->arrived_us;
+    struct kw_txn_scheduler *scheduler = run->scheduler;
+    const struct kw_txn_run *passed = TAILQ_FIRST(&scheduler->queue);
+    scheduler->served_us = MIN(scheduler->served_us, run->arrived_us);
+    for (; passed && passed->arrived_us < scheduler->served_us; passed = TAILQ_NEXT(passed, queue_entry)) {
+        if (waits_for(passed, run)) scheduler->served_us = passed->arrived_us;
+    }
 }
 
 static void restart_timeouts(struct kw_txn_scheduler *scheduler) {
@@ -279,7 +293,7 @@ static void check_stall(struct kw_txn_run *run, uint64_t unresponsive) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
     const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
-    uint64_t since_us = summary->overtaken_us > run->start_us ? summary->overtaken_us : run->start_us;
+    uint64_t since_us = MAX(summary->overtaken_us, run->start_us);
     /* Unlike a time limit, a count of lost attempts adapts to the speed of the nodes. */
     if (summary->conflicts >= CONFLICTS_PER_TURN) set_load(run, 0);
     if (!run->start_us || now_us - since_us < KW_UNRESPONSIVE_US) return;
@@ -290,7 +304,8 @@ static void check_stall(struct kw_txn_run *run, uint64_t unresponsive) {
     scheduler->stalled_shards |= run->shards & unresponsive;
     bool is_blocked = summary->blocked_us >= since_us + STALL_US && !(run->shards & unresponsive);
     bool has_replied = !run->job.client && !run->batch.first;
-    if (is_blocked || has_replied || now_us - since_us >= kw_request_timeout_us(scheduler->worker))
+    if (is_blocked || has_replied ||
+        now_us - MAX(since_us, summary->served_us) >= kw_request_timeout_us(scheduler->worker))
         kw_txn_queue_leave(run);
 }
 
@@ -301,9 +316,7 @@ void kw_txn_queue_tick(struct kw_txn_scheduler *scheduler) {
     for (struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) check_stall(run, unresponsive);
     bool is_overloaded = false;
     for (struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) {
-        bool is_late = kw_worker_now_us(scheduler->worker) - kw_txn_summary_of(run->txn)->late_us < STALL_US / 2;
-        if (is_late) kw_txn_queue_note_served(run); /* all its nodes have replied */
-        is_overloaded |= is_late;
+        is_overloaded |= kw_worker_now_us(scheduler->worker) - kw_txn_summary_of(run->txn)->late_us < STALL_US / 2;
         if (!run->load || run->load_class == load_class_of(run)) continue;
         set_load(run, 0);
         set_load(run, load_of(run));

@@ -29,8 +29,8 @@
 enum { LONG_SCRIPT_US = 1000 * 1000 }; /* minimum age for SCRIPT KILL of a cross-slot script */
 
 struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
-    uint64_t now_us = kw_worker_now_us(worker);
-    return (struct kw_txn_time){now_us, (long long)(kw_clock_wall_us() / 1000), worker->clock.paused_us};
+    return (struct kw_txn_time){kw_worker_now_us(worker), (long long)(kw_clock_wall_us() / 1000),
+                                worker->clock.paused_us, worker->txn && worker->txn->throttle};
 }
 
 static void on_timer(uv_timer_t *timer) {
@@ -294,16 +294,19 @@ static void drive(struct kw_txn_run *run) {
     KW_ASSERT(run->due);
     if (withdraws(run)) return;
     struct kw_txn_time time = kw_txn_now(run->scheduler->worker);
+    const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
     if (!run->start_us) run->start_us = time.now_us;
     for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
     if (run->timing.locking_since_us) run->timing.lock_us += time.now_us - run->timing.locking_since_us;
     run->timing.locking_since_us = kw_txn_is_locking(run->txn) ? time.now_us : 0;
     struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
     run->timing.elapsed_us = time.now_us - run->start_us;
-    if (reply && (kw_txn_summary_of(run->txn)->ran || reply->data[0] != '-')) kw_txn_queue_note_served(run);
+    if (summary->served_us != run->served_us || (reply && (summary->ran || reply->data[0] != '-')))
+        kw_txn_queue_note_served(run);
+    run->served_us = summary->served_us;
     if (run->batch.first) kw_txn_batch_report(run, reply);
     if (reply && run->job.client) deliver_reply(run, reply);
-    if (kw_txn_has_sent_releases(run->txn) || kw_txn_summary_of(run->txn)->canceled) {
+    if (kw_txn_has_sent_releases(run->txn) || summary->canceled) {
         kw_txn_queue_leave(run);
     } else if (kw_txn_is_committed(run->txn)) {
         kw_txn_queue_leave_home(run);

@@ -60,12 +60,12 @@ struct kw_txn_run {
     struct kw_txn_scheduler *scheduler;
     struct kw_txn *txn;    /* owned */
     struct kw_txn_job job; /* without its program; its client is NULL after the reply, in a recovery and in a batch */
-    struct kw_txn_batch batch;         /* the members that have no reply yet, unless it has just one client */
-    struct kw_watch_set *read_watches; /* owned; may be NULL */
-    unsigned read_attempt;             /* the attempt that created `read_watches` */
-    unsigned replicas;                 /* required acks, apart from the in-sync set */
-    uint64_t arrived_us, start_us;
-    bool due;             /* queued in scheduler->due */
+    struct kw_txn_batch batch;                /* the members that have no reply yet, unless it has just one client */
+    struct kw_watch_set *read_watches;        /* owned; may be NULL */
+    unsigned read_attempt;                    /* the attempt that created `read_watches` */
+    unsigned replicas;                        /* required acks, apart from the in-sync set */
+    uint64_t arrived_us, start_us, served_us; /* the last is its summary's, when that was last passed on */
+    bool due;                                 /* queued in scheduler->due */
     bool used_watch_link; /* a step has run commands on the link with the client's watches, which tracks no reads */
 
     struct kw_txn_timing timing;

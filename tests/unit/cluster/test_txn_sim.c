@@ -137,7 +137,8 @@ static uint64_t after(unsigned max_delay_us) {
 }
 
 static struct kw_txn_time now(void) {
-    return (struct kw_txn_time){world.now_us, START_WALL_MS + (long long)(world.now_us / MS), 0};
+    return (struct kw_txn_time){world.now_us, START_WALL_MS + (long long)(world.now_us / MS), 0,
+                                world.now_us / MS % 8 == 7};
 }
 
 static struct kw_arg arg_of(const char *text) {
