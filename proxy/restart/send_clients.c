@@ -5,6 +5,7 @@
  * A record and its socket are kept until the new process acknowledges them. If a lane closes first, the new process has
  * not used the socket, and the client is restored here. Subscribers move in batches, with a cut (pubsub/restart_cut.h).
  */
+#include <sys/param.h>
 #include <sys/queue.h>
 
 #include "base/alloc.h"
@@ -18,6 +19,7 @@
 #include "proxy/restart/client_state.h"
 #include "proxy/restart/lanes.h"
 #include "proxy/session/session.h"
+#include "proxy/txn/scheduler.h"
 
 enum {
     STEP_MS = 1,
@@ -48,7 +50,8 @@ struct kw_sender {
     struct kw_handover *handover; /* borrowed */
     uv_timer_t timer;
     unsigned steps;
-    uint64_t marked_us; /* when a session was last marked */
+    uint64_t marked_us;   /* when a session was last marked */
+    uint64_t deadline_us; /* the handover's, or later while clients wait for cross-slot transactions */
     size_t unacked;
     bool settled;
     uint64_t ended_us; /* when END was sent; 0: not yet */
@@ -161,6 +164,12 @@ static void batch_step(struct kw_sender *sender) {
 
 /* ---- steps */
 
+/* A queue of transactions can take any time, but 'request-timeout' ends it if it stops moving. */
+static bool awaits_transaction(const struct kw_session *session) {
+    const struct kw_request *req = session->pipeline.queue_head;
+    return req && (req->is_txn || (req->flags & KW_REQF_ASYNC && kw_txn_scheduler_is_busy(session->worker)));
+}
+
 /* Marks and sends sessions. Returns true if none that can move is left. */
 static bool move_sessions(struct kw_sender *sender) {
     uint64_t now_us = kw_worker_now_us(sender->worker);
@@ -181,6 +190,8 @@ static bool move_sessions(struct kw_sender *sender) {
         }
         if ((session->subscribed && batch_is_open) || !kw_client_settle(session, &options)) {
             done = false;
+            if (awaits_transaction(session))
+                sender->deadline_us = MAX(sender->deadline_us, now_us + sender->handover->stall_us);
         } else if (session->subscribed) {
             batch_add(sender, session);
         } else {
@@ -232,7 +243,7 @@ static void step_sending(struct kw_sender *sender, uint64_t now_us) {
         end_lanes(sender);
         return;
     }
-    bool overdue = now_us >= sender->handover->deadline_us;
+    bool overdue = now_us >= sender->deadline_us;
     bool done = overdue || (move_sessions(sender) && LIST_EMPTY(&worker->restart.receivers));
     if (sender->batch.cut) batch_step(sender);
     if (sender->batch.cut || sender->unacked) return;
@@ -256,7 +267,7 @@ static void on_step(uv_timer_t *timer) {
         if (oldest && now_us - oldest->sent_us >= stall_us) sender->handover->broken = true;
     }
     if (sender->settled) uv_timer_set_repeat(timer, SLOW_STEP_MS);
-    uint64_t last_us = sender->ended_us ? sender->ended_us : sender->handover->deadline_us;
+    uint64_t last_us = sender->ended_us ? sender->ended_us : sender->deadline_us;
     if (!any_open || now_us >= last_us + 2 * stall_us) kw_lanes_stop_sending(worker);
 }
 
@@ -291,9 +302,8 @@ static void start(struct kw_worker *worker, void *ctx) {
 void kw_lanes_send(struct kw_worker *worker, struct kw_handover *handover, const int *fds, size_t count) {
     KW_ASSERT(count > 0);
     struct kw_sender *sender = kw_calloc(1, sizeof(*sender) + count * sizeof(sender->lanes[0]));
-    sender->worker = worker;
-    sender->handover = handover;
-    sender->lane_count = count;
+    *sender = (struct kw_sender){
+        .worker = worker, .handover = handover, .deadline_us = handover->deadline_us, .lane_count = count};
     for (size_t i = 0; i < count; i++) {
         sender->lanes[i] = (struct lane){.sender = sender, .channel = kw_channel_new(fds[i])};
         STAILQ_INIT(&sender->lanes[i].unacked);

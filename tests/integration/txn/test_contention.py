@@ -11,6 +11,7 @@ import harness
 from delay_relay import DelayRelay
 from harness import wait_until
 from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, TRANSFER, FaultTest, blocked_clients, has_locks, has_record, multi, send
+from restart_harness import upgrade
 
 LIMITER = """
 local counts = {}
@@ -345,6 +346,37 @@ class DistantReplica(FaultTest):
         client.ok("CONFIG", "SET", "request-timeout", 5000)
         script = [("EVAL", TRANSFER, 2, self.cluster.key(HOME, "from"), self.cluster.key(PARTICIPANT, "to"))]
         self.assertNoErrors([reply() for reply in [send(self.enterContext(self.proxy.client(timeout=60)), script) for _ in range(8)]])
+
+    def queue_transfers(self, proxy, count):
+        """Each has its own client, and all use the same keys. Returns the clients, once the proxy has their scripts."""
+        clients = [self.enterContext(proxy.client(timeout=60)) for _ in range(count)]
+        for client in clients:
+            client.cmd("EVAL", TRANSFER, 2, self.cluster.key(HOME, "from"), self.cluster.key(PARTICIPANT, "to"))
+        with proxy.client() as admin:
+            wait_until(lambda: admin("CLIENT", "LIST").count(b"cmd=eval") >= count, what="the proxy to read all scripts")
+        return clients
+
+    def test_the_queue_of_another_proxy_restarts_the_timeout(self):
+        busy, other = self.ready_proxy(workers=8), self.ready_proxy(**{"request-timeout": 3000})
+        self.addCleanup(busy.stop)
+        self.addCleanup(other.stop)
+        self.relay.seconds = 0.4
+        clients = self.queue_transfers(busy, 16) + self.queue_transfers(other, 3)
+        self.assertNoErrors([client.read() for client in clients])
+
+    def test_a_hot_restart_waits_for_a_queue_that_moves(self):
+        proxy = self.ready_proxy(**{"workers": 2, "request-timeout": 4000, "hot-restart-timeout": 3, "shutdown-timeout": 1})
+        self.addCleanup(proxy.stop)
+        clients = self.queue_transfers(proxy, 30)
+        old = upgrade(proxy)
+        for client in clients:  # these run in the new process, and wait for the rest of the old one's queue
+            client.cmd("MSETNX", self.cluster.key(HOME, "from"), 0, self.cluster.key(PARTICIPANT, "to"), 0)
+        balances = [client.read() for client in clients]
+        self.relay.seconds = 0
+        self.assertNoErrors(balances)
+        self.assertEqual(sorted(balances), list(range(min(balances), min(balances) + 900, 30)))
+        self.assertEqual([client.read() for client in clients], [0] * 30)
+        self.assertEqual(old.wait(60), 0)
 
 
 class OneConnection(ContentionTest):
