@@ -238,7 +238,7 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
         break;
     case KW_PHASE_COPYING:
         set_text(step->call.read_only ? &txn->hops.copy->next_to : &txn->hops.copy->stored,
-                   kw_resp_take_string(reader));
+                 kw_resp_take_string(reader));
         if (step->call.read_only) set_text(&txn->hops.copy->next_part, kw_resp_take_string(reader));
         break;
     case KW_PHASE_ACQUIRING:

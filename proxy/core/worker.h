@@ -64,7 +64,7 @@ struct kw_worker_scripts {
 struct kw_worker_keyspace {
     struct kw_family_stats *family_uses;          /* reset when the families change */
     uint64_t family_reported, family_reported_us; /* their last reported total, and when; see families/stats.c */
-    uint64_t families_polled_us;                  /* set it to 0 to make families/apply_new_families.c poll */
+    uint64_t families_polled_us;                  /* see families/apply_new_families.c */
     uint64_t families_serial;                     /* the nodes' serial of the current families; 0: they store none */
     char renamed[1024];                           /* the current command; see kw_map_single_key() */
 };

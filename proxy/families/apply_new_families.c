@@ -165,6 +165,7 @@ void kw_family_switch_tick(struct kw_worker *worker) {
     struct kw_server *server = worker->server;
     uint64_t now_us = kw_worker_now_us(worker), *polled_us = &worker->keyspace.families_polled_us;
     if (kw_families_are_confirmed(server) || worker->links.module < KW_MODULE_LOADED || worker->stopping) return;
+    /* A rejected WATCH or transaction step requests a poll by clearing the time of the last one. */
     bool is_due = !*polled_us || (worker->index == 0 && server->meta_sync && now_us - *polled_us >= POLL_US);
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         bool asks = node->serves_slots && !node->failed && (is_due || kw_locked_recently(node));
