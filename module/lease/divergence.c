@@ -59,9 +59,9 @@ void kw_divergence_on_replconf(rm_command *replconf) {
     if (kw_replication_is_ack_request(replconf) && kw_divergence_check()) kw_replication_ignore_ack_request(replconf);
 }
 
-/* A node that was fenced before the script began has served no write. It may be running rejoin.lua. */
+/* A script has served no write if the node is paused, as in a planned failover, or was fenced, as for rejoin.lua. */
 void kw_divergence_on_role_change(bool was_primary) {
-    if (kw_server_is_in_script())
+    if (kw_server_is_in_script() && !rm.AvoidReplicaTraffic())
         kw_script_is_demoted = kw_server_is_replica() && (kw_script_is_demoted || (was_primary && !was_fenced));
     has_own_writes &= kw_server_is_replica();
 }

@@ -438,6 +438,25 @@ class Claims(Base):
             direct.read()
         self.wait_settled(successor)
 
+    def test_a_slow_read_during_a_planned_failover_causes_no_full_sync(self):
+        """Sends the failover's commands itself, so that the script starts between the pause and the promotion."""
+        successor, replica = self.shard[1:]
+        script = "repeat for _ = 1, 10000 do end until redis.call('INFO', 'replication'):find('role:slave')"
+        term = int(self.state(successor, "order_term")) + 10**6
+        self.service.kill()
+        with self.old.client() as direct:
+            self.assertEqual(direct("KW.PAUSE", 30000), 1)
+            wait_until(lambda: len({node.info("replication")["master_repl_offset"] for node in self.shard}) == 1, 30, "equal offsets")
+            direct.send(harness.encode("EVAL_RO", script, 0))
+            wait_until(lambda: "Slow script" in self.old.log_tail(), 30, "the script to be busy")
+            successor("KW.LEASE", "PREPARE", term, 0, self.old.id, replica.id)
+            successor("CLUSTER", "FAILOVER", "TAKEOVER")
+            self.assertIsNone(direct.read())
+            direct.ok("CLIENT", "UNPAUSE")
+        self.service.start()
+        self.wait_settled(self.wait_replaced(self.old))
+        self.assertEqual(int(successor.info("stats")["sync_full"]), 0)
+
     def test_a_claim_does_not_tear_a_script_of_the_successor(self):
         successor, syncs = self.kill_primary(), self.full_syncs()
         self.claim_during_script(successor)
