@@ -49,6 +49,7 @@ bool kw_client_list_multis(kw_buffer *ids) {
 
 /* A command waits inside MULTI, or blocks its client: during a pause, or while Valkey replicates a SETSLOT. */
 bool kw_client_list_may_delay_cluster_command(bool counts_multi) {
+    if (!counts_multi && !kw_pause_has_postponed() && !kw_info_is_valkey()) return false;
     return may_have_client(rm.Call(kw_context, "CLIENT", "c", "LIST"), counts_multi ? "x" : "", "cluster");
 }
 

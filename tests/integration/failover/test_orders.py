@@ -427,6 +427,16 @@ class Claims(Base):
         self.service.start()
         self.wait_settled(successor)
 
+    def test_a_setslot_that_cannot_block_causes_no_scan_of_the_clients(self):
+        """A migration sends it all the time, and a scan of 10,000 clients stalls the node for about 20 ms."""
+        if "valkey_version" in self.old.info("server"):
+            self.skipTest("Valkey's SETSLOT blocks")
+        scans = self.old.calls("client|list")
+        self.old("CLUSTER", "SETSLOT", 0, "STABLE")
+        sent_ms = int(self.state(self.old, "lease_stamp"))
+        wait_until(lambda: int(self.state(self.old, "lease_stamp")) > sent_ms + 250, 30, "the module's timer to run")
+        self.assertEqual(self.old.calls("client|list"), scans)
+
     def test_a_replaced_primary_discards_the_writes_of_its_last_script(self):
         script = "redis.call('INCR', KEYS[1]) repeat for _ = 1, 10000 do end until redis.call('INFO', 'replication'):find('role:slave')"
         with self.old.client() as direct:
