@@ -12,8 +12,8 @@
  * A run that is merely slow keeps its turn, because starting more would make all of them slower.
  *
  * A queue that keeps moving is no reason to fail, so a run's timeout starts over whenever an earlier arrival is
- * served. The nodes report those of other workers and proxies. Later arrivals count only while the run is queued behind
- * them: traffic that passes a stall must not keep its victims waiting.
+ * served. The nodes report those of other workers and proxies. Later arrivals count only if the oldest run without a
+ * reply is queued behind them: traffic that passes a stall must not keep its victims waiting.
  */
 #include <stdatomic.h>
 #include <sys/param.h>
@@ -240,12 +240,12 @@ static bool waits_for(const struct kw_txn_run *queued, const struct kw_txn_run *
 }
 
 void kw_txn_queue_note_served(struct kw_txn_run *run) {
-    struct kw_txn_scheduler *scheduler = run->scheduler;
-    const struct kw_txn_run *passed = TAILQ_FIRST(&scheduler->queue);
-    scheduler->served_us = MIN(scheduler->served_us, run->arrived_us);
-    for (; passed && passed->arrived_us < scheduler->served_us; passed = TAILQ_NEXT(passed, queue_entry)) {
-        if (waits_for(passed, run)) scheduler->served_us = passed->arrived_us;
-    }
+    const struct kw_txn_run *head = TAILQ_FIRST(&run->scheduler->queue);
+    bool has_passed = head && head->arrived_us < run->arrived_us && head->arrived_us > run->scheduler->timed_out_us;
+    for (const struct kw_txn_run *earlier = head; has_passed && (earlier = LIST_NEXT(earlier, entry));)
+        has_passed = !earlier->job.client && !earlier->batch.first;
+    uint64_t arrived_us = has_passed && waits_for(head, run) ? head->arrived_us : run->arrived_us;
+    run->scheduler->served_us = MIN(run->scheduler->served_us, arrived_us);
 }
 
 static void restart_timeouts(struct kw_txn_scheduler *scheduler) {

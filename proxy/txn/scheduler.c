@@ -303,6 +303,8 @@ static void drive(struct kw_txn_run *run) {
     run->timing.elapsed_us = time.now_us - run->start_us;
     if (summary->served_us != run->served_us || (reply && (summary->ran || reply->data[0] != '-')))
         kw_txn_queue_note_served(run);
+    else if (reply && time.now_us - run->arrived_us >= kw_request_timeout_us(run->scheduler->worker))
+        run->scheduler->timed_out_us = time.now_us;
     run->served_us = summary->served_us;
     if (run->batch.first) kw_txn_batch_report(run, reply);
     if (reply && run->job.client) deliver_reply(run, reply);

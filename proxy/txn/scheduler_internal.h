@@ -119,6 +119,7 @@ struct kw_txn_scheduler {
     size_t load[KW_LOAD_CLASSES];   /* of the runs whose turn it is */
     size_t throttle;                /* lowers the limit on the load per shard */
     uint64_t served_us; /* the earliest arrival of the runs served since the timeouts last restarted, or UINT64_MAX */
+    uint64_t timed_out_us;   /* when a run last timed out, which shows that those queued by then may be stuck too */
     uint64_t stalled_shards; /* those that have stalled a run, and are still unresponsive */
     bool queue_due;          /* one of them may be able to start */
 

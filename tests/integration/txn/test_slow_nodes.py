@@ -68,6 +68,28 @@ class FrozenNode(FaultTest):
         for reply in replies:
             self.assertIsInstance(reply(), harness.ReplyError)
 
+    @pytest.mark.timing
+    def test_traffic_on_their_other_keys_does_not_keep_waiters_waiting(self):
+        proxy, done = self.ready_proxy(**{"request-timeout": 2000}), threading.Event()
+        self.addCleanup(proxy.stop)
+        keys = [self.cluster.key(PARTICIPANT, "shared%d" % i) for i in range(4)]
+
+        def run(client, key, other):
+            while not done.wait(0.1):
+                client("MSETNX", key, 0, other, 0)
+
+        waiters = [self.enterContext(proxy.client(timeout=60)) for _ in range(20)]
+        for i, key in enumerate(keys):
+            client = self.enterContext(proxy.client(timeout=60))
+            self.addCleanup(harness.Worker(run, client, key, self.cluster.key(OTHER, "other%d" % i)).finish)
+        self.addCleanup(done.set)
+        self.home.freeze()
+        self.addCleanup(self.home.thaw)
+        began = time.monotonic()
+        for reply in [send(waiter, [("MSETNX", key, 0, self.a, 0)]) for waiter, key in zip(waiters, keys * 5)]:
+            self.assertIsInstance(reply(), harness.ReplyError)
+        self.assertLess(time.monotonic() - began, 8)
+
 
 class CrashedProxy(FaultTest):
     def slow_down(self, node):
