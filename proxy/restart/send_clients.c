@@ -16,6 +16,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/restart_cut.h"
+#include "proxy/request/watch.h"
 #include "proxy/restart/client_state.h"
 #include "proxy/restart/lanes.h"
 #include "proxy/session/session.h"
@@ -167,7 +168,8 @@ static void batch_step(struct kw_sender *sender) {
 /* A queue of transactions can take any time, but 'request-timeout' ends it if it stops moving. */
 static bool awaits_transaction(const struct kw_session *session) {
     const struct kw_request *req = session->pipeline.queue_head;
-    return req && (req->is_txn || (req->flags & KW_REQF_ASYNC && kw_txn_scheduler_is_busy(session->worker)));
+    if (!req || kw_watch_is_open(&session->pipeline)) return false; /* with a WATCH, it could add more forever */
+    return req->is_txn || (req->flags & KW_REQF_ASYNC && kw_txn_scheduler_is_busy(session->worker));
 }
 
 /* Marks and sends sessions. Returns true if none that can move is left. */
@@ -243,8 +245,7 @@ static void step_sending(struct kw_sender *sender, uint64_t now_us) {
         end_lanes(sender);
         return;
     }
-    bool overdue = now_us >= sender->deadline_us;
-    bool done = overdue || (move_sessions(sender) && LIST_EMPTY(&worker->restart.receivers));
+    bool done = now_us >= sender->deadline_us || (move_sessions(sender) && LIST_EMPTY(&worker->restart.receivers));
     if (sender->batch.cut) batch_step(sender);
     if (sender->batch.cut || sender->unacked) return;
     if (done || now_us - sender->marked_us >= SETTLE_US) mark_settled(sender);

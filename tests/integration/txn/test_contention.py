@@ -378,6 +378,23 @@ class DistantReplica(FaultTest):
         self.assertEqual([client.read() for client in clients], [0] * 30)
         self.assertEqual(old.wait(60), 0)
 
+    def test_a_hot_restart_does_not_wait_for_a_client_that_keeps_adding_transactions(self):
+        """An open WATCH lets a departing client start more commands."""
+        self.relay.seconds = 0.05
+        proxy = self.ready_proxy(**{"hot-restart-timeout": 3, "shutdown-timeout": 1})
+        self.addCleanup(proxy.stop)
+        client = self.enterContext(proxy.client())
+        command = ("MSETNX", self.cluster.key(HOME, "from"), 0, self.cluster.key(PARTICIPANT, "to"), 0)
+        client.ok("WATCH", "unrelated")
+        send(client, [command] * 100)
+        old, began = upgrade(proxy), time.monotonic()
+        with self.assertRaises((harness.ConnectionClosed, ConnectionError)):
+            while time.monotonic() - began < 30:
+                client.cmd(*command)
+                client.read()
+        self.assertEqual(old.wait(60), 0)
+        wait_until(lambda: not any(has_locks(self.cluster.primary_of(shard)) for shard in (HOME, PARTICIPANT)), 30, "its locks to be gone")
+
 
 class OneConnection(ContentionTest):
     def hold(self, *commands):
