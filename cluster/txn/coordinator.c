@@ -671,9 +671,13 @@ void kw_txn_free(struct kw_txn *txn) {
     }
     kw_txn_program_deinit(&txn->program);
     kw_txn_drop_copy(txn);
-    struct kw_str *strings[] = {&txn->detail,        &txn->last_error,     &txn->reply_bytes, &txn->hops.copies,
-                                &txn->hops.segments, &txn->hops.entry_key, &txn->reply};
-    for (size_t i = 0; i < KW_ARRAY_LEN(strings); i++) kw_str_deinit(strings[i]);
+    kw_str_deinit(&txn->detail);
+    kw_str_deinit(&txn->last_error);
+    kw_str_deinit(&txn->reply_bytes);
+    kw_str_deinit(&txn->hops.copies);
+    kw_str_deinit(&txn->hops.segments);
+    kw_str_deinit(&txn->hops.entry_key);
+    kw_str_deinit(&txn->reply);
     kw_free(txn->replies);
     kw_free(txn);
 }
