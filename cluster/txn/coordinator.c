@@ -121,15 +121,6 @@ static void release(struct kw_txn *txn, bool home_first) {
 
 static const struct kw_slot_set no_slots;
 
-static bool has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except) {
-    unsigned home = kw_txn_shard(txn, txn->home_slot);
-    for (size_t i = 0; i < txn->program.key_count; i++) {
-        unsigned slot = txn->program.keys[i]->slot;
-        if (kw_txn_shard(txn, slot) != home && !kw_slot_set_has(except, slot)) return true;
-    }
-    return false;
-}
-
 static enum kw_txn_locking check_locking(const struct kw_txn *txn, const char **reason) {
     *reason = txn->options.lacks_module ? kw_txn_lock_failure(KW_STATUS_NOMODULE) : txn->lock_failure;
     return *reason ? KW_TXN_LOCKING_UNAVAILABLE : txn->options.cluster.locking(txn->options.cluster.ctx, reason);
@@ -224,7 +215,7 @@ static void start_attempt(struct kw_txn *txn) {
         advance(txn, KW_PHASE_FINISHED);
         return;
     }
-    txn->summary.distributed = has_remote_key(txn, &no_slots);
+    txn->summary.distributed = kw_txn_has_remote_key(txn, &no_slots);
     bool may_span = txn->summary.distributed || txn->program.has_undeclared;
     if (locking == KW_TXN_LOCKING_UNKNOWN && may_span && !prefers_reading(txn)) {
         kw_str_clear(&txn->last_error);
@@ -255,15 +246,6 @@ static void record_conflict(struct kw_txn *txn) {
     txn->reserve_ms = (unsigned)(2 * (txn->time.now_us - txn->attempt.started_us) + 2ULL * MAX_BACKOFF_US) / 1000;
 }
 
-/* Gives the next attempt more time than the late one has taken. */
-static void extend_deadline(struct kw_txn *txn) {
-    if (txn->deadline_ms == KW_TXN_MAX_DEADLINE_MS) return;
-    uint64_t taken_ms = (txn->time.now_us - txn->attempt.started_us) / 1000;
-    if (taken_ms >= txn->deadline_ms) /* otherwise, a clock is skewed */
-        txn->progress_us = txn->summary.served_us = txn->summary.late_us = txn->time.now_us;
-    txn->deadline_ms = (unsigned)MIN(2 * MAX(taken_ms, txn->deadline_ms), KW_TXN_MAX_DEADLINE_MS);
-}
-
 /* Handles a step before the commit point that has not run. */
 static void abort_attempt(struct kw_txn *txn) {
     static const char replaced[] =
@@ -278,7 +260,7 @@ static void abort_attempt(struct kw_txn *txn) {
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
     case KW_STATUS_RESERVED: record_conflict(txn); break;
-    case KW_STATUS_LATE: extend_deadline(txn); break;
+    case KW_STATUS_LATE: kw_txn_extend_deadline(txn); break;
     case KW_STATUS_REPLACED: kw_txn_reply_error(txn, "TRYAGAIN ", replaced); break;
     case KW_STATUS_NOMODULE: txn->options.lacks_module = true; break;
     case KW_STATUS_EVICTING: txn->lock_failure = kw_txn_lock_failure(txn->status); break;
@@ -707,7 +689,7 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
     while (!txn->planned && txn->phase != KW_PHASE_FINISHED && time->now_us >= txn->plan_us) {
         /* The home shard's keys are not locked before BEGIN, so their slots can migrate in the meantime. */
         if (txn->phase == KW_PHASE_BEGINNING &&
-            (txn->reply.len || txn->replied || (!txn->tries_home && has_remote_key(txn, &txn->attempt.locked))))
+            (txn->reply.len || txn->replied || (!txn->tries_home && kw_txn_has_remote_key(txn, &txn->attempt.locked))))
             retry(txn);
         txn->planned = true;
         txn->status = KW_STATUS_OK;
@@ -801,7 +783,7 @@ unsigned kw_txn_home_slot(const struct kw_txn *txn) {
 bool kw_txn_will_lock(const struct kw_txn *txn) {
     const char *reason;
     return !prefers_reading(txn) && check_locking(txn, &reason) == KW_TXN_LOCKING_AVAILABLE &&
-           (txn->options.takes_token || txn->options.client_watches || has_remote_key(txn, &no_slots));
+           (txn->options.takes_token || txn->options.client_watches || kw_txn_has_remote_key(txn, &no_slots));
 }
 
 const char *kw_txn_id(const struct kw_txn *txn) {

@@ -236,6 +236,9 @@ void kw_txn_end_recovery_check(struct kw_txn *txn);
 /* Writes the ID of a new attempt. module/txn/steps_internal.h describes it. */
 void kw_txn_set_id(struct kw_txn *txn);
 
+/* Returns true if a key is neither on the home shard nor in one of the slots `except`. */
+bool kw_txn_has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except);
+
 /* Sets txn->prefix to the common prefix of the program's keys. */
 void kw_txn_find_prefix(struct kw_txn *txn);
 
@@ -259,6 +262,9 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
 
 /* Gives each command that was added to the program an empty entry in txn->replies, which has `count` so far. */
 void kw_txn_grow_replies(struct kw_txn *txn, size_t count);
+
+/* Gives the next attempt more time than the late one has taken. */
+void kw_txn_extend_deadline(struct kw_txn *txn);
 
 /* Returns true if a heartbeat has renewed the record, or has found none that a recovery could be timing. */
 bool kw_txn_delays_recovery(const struct kw_arg *reply);

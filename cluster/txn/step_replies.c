@@ -345,6 +345,14 @@ static void take_silence(struct kw_txn *txn, bool was_recorded) {
     txn->hops.failures += was_recorded && txn->program.needs_hops;
 }
 
+void kw_txn_extend_deadline(struct kw_txn *txn) {
+    if (txn->deadline_ms == KW_TXN_MAX_DEADLINE_MS) return;
+    uint64_t taken_ms = (txn->time.now_us - txn->attempt.started_us) / 1000;
+    if (taken_ms >= txn->deadline_ms) /* otherwise, a clock is skewed */
+        txn->progress_us = txn->summary.served_us = txn->summary.late_us = txn->time.now_us;
+    txn->deadline_ms = (unsigned)MIN(2 * MAX(taken_ms, txn->deadline_ms), KW_TXN_MAX_DEADLINE_MS);
+}
+
 static void report_conflict(const struct kw_txn *txn, const struct kw_txn_step *step) {
     const struct kw_txn_cluster *cluster = &txn->options.cluster;
     if (!cluster->on_conflict || txn->summary.conflicts > 0 || txn->attempt.committed) return;

@@ -70,6 +70,15 @@ struct kw_arg kw_txn_token_prefix(const struct kw_txn *txn) {
     return prefix;
 }
 
+bool kw_txn_has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except) {
+    unsigned home = kw_txn_shard(txn, txn->home_slot);
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        unsigned slot = txn->program.keys[i]->slot;
+        if (kw_txn_shard(txn, slot) != home && !kw_slot_set_has(except, slot)) return true;
+    }
+    return false;
+}
+
 /* ---- Building blocks */
 
 void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot) {
