@@ -313,9 +313,10 @@ int kw_request_buffer_reply(struct kw_worker *worker, struct kw_request *req, st
                             size_t len);
 void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame);
 
-/* Returns true for a shard's part of KEYS, SCAN, RANDOMKEY or DBSIZE. */
+/* Returns true for a shard's part of KEYS, SCAN or RANDOMKEY. */
 static inline bool kw_request_is_listing_part(const struct kw_request *req) {
-    return req->flags & KW_REQF_RUN && req->parent && req->cmd->flags & KW_CMD_READONLY;
+    return req->flags & KW_REQF_RUN && req->parent && req->cmd->flags & KW_CMD_READONLY &&
+           strcmp(req->cmd->name, "dbsize") != 0;
 }
 
 /* Returns a NUL-terminated copy of the reply, which the caller frees. */

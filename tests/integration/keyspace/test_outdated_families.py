@@ -44,6 +44,14 @@ class OutdatedProxy(MovesTest):
             with self.missing(change, len(listings)) as clients:
                 self.assertEqual({command: c(*command) for c, command in zip(clients, listings)}, listings, change)
 
+    def test_a_count_needs_no_query_of_the_families(self):
+        self.c.ok("HSET", KEY, "data", 1)
+        with self.missing(CHANGES[0]) as (c,):
+            node = self.primaries()[0]
+            queries = node.calls("kw.families")
+            self.assertEqual(c.pipeline([("DBSIZE",)] * 100), [1] * 100)
+            self.assertLess(node.calls("kw.families") - queries, 100)  # the other proxies and the leader may poll
+
     def test_first_command_is_a_listing(self):
         self.c.ok("HSET", KEY, "data", 1)
         self.c.ok("KEYWAY", "FAMILY", *CHANGES[0])
