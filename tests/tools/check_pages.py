@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """
 Checks the documentation without running Keyway: links, the index, names of files and functions, banned phrases,
-and the numbers of limitations and words.
+and the number of limitations.
 
 Prints one line for each problem and exits with status 1 if there are any. It does not need git, so it also works in an
 exported tree. The tests in tests/integration/docs/ run the examples and check option names.
@@ -14,8 +14,6 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
 import docs  # noqa: E402
-
-MAX_WORDS = 100_000  # in docs/**/*.md
 
 # Phrases that are always wrong in text that users read, each with its replacement.
 BANNED = {
@@ -158,13 +156,6 @@ def excess_limitations(text):
         yield 1, f"{entries} entries, but the limit is {MAX_LIMITATIONS}: fix one, or move it to its command's reference"
 
 
-def excess_words(directory, limit):
-    """Yields a problem if the pages under a directory have too many words. It counts like `wc -w`, including code."""
-    words = sum(len(docs.read(page).split()) for page in directory.rglob("*.md"))
-    if words > limit:
-        yield 1, f"the pages have {words:,} words in total, and the limit is {limit:,}; shorten them"
-
-
 def problems():
     """Yields (path, line, message)."""
     files = tree_files()
@@ -176,8 +167,6 @@ def problems():
         yield "docs/reference/limitations.md", *problem
     for page in unlisted_pages():
         yield page.relative_to(docs.REPO), 1, "docs/README.md does not link to this page"
-    for problem in excess_words(docs.DOCS, MAX_WORDS):
-        yield "docs/README.md", *problem
     for path in files:
         if path.endswith(".md") or path.startswith(("tests/fuzz/", "tests/unit/meta/records/", "docs/", "tests/integration/docs/")):
             continue

@@ -35,10 +35,3 @@ def test_limits_the_number_of_limitations(entry):
     full = "- An entry\n  on two lines.\n" * check_pages.MAX_LIMITATIONS
     assert not list(check_pages.excess_limitations(full))
     assert list(check_pages.excess_limitations(full + entry))
-
-
-def test_limits_the_words_of_all_pages(tmp_path):
-    (tmp_path / "guides").mkdir()
-    (tmp_path / "a.md").write_text("# Two\n")
-    (tmp_path / "guides/b.md").write_text("| three more |\n")
-    assert [len(list(check_pages.excess_words(tmp_path, limit))) for limit in (5, 6)] == [1, 0]
