@@ -43,14 +43,19 @@ def test_version_increases_with_each_commit(tmp_path):
     archive, shallow = "git archive HEAD | tar -x -C copy", "git clone --depth 1 file://$PWD copy"
     run(ROOT, f"cp --parents .gitattributes cmake/version.cmake {tmp_path}")
     (tmp_path / "CMakeLists.txt").write_text(PROJECT)
+    (tmp_path / "CHANGELOG.md").write_text("## 0.1.0 (unreleased)\n\n## 0.0.9 (2026-01-01)\n")
     run(tmp_path, "git init && git add .")
     versions = [commit(second) for second in (10, 10, 10, 11)]
     assert [text.split(".g")[0] for text in versions] == ["0.1.0~202603011200" + end for end in ("10.1", "10.2", "10.3", "11.1")]
     assert copy(archive) == copy(shallow) == versions[-1]
-    run(tmp_path, "git tag v0.1.0")
-    assert version(tmp_path) == copy(archive) == copy(shallow) == "0.1.0"
-    versions = [copy("cp -r cmake CMakeLists.txt copy"), *versions, "0.1.0", commit(12)]
-    assert copy(archive) == versions[-1]
+    release = shallow + " && cmake -S copy -B copy/build -G Ninja -DKEYWAY_RELEASE=ON"
+    assert copy(release) == versions[-1], "an undated version was released"
+    versions.insert(0, copy("cp -r cmake CMakeLists.txt CHANGELOG.md copy"))
+
+    run(tmp_path, "sed -i s/unreleased/2026-03-01/ CHANGELOG.md && git add CHANGELOG.md")
+    versions += ["0.1.0", commit(12), commit(13)]
+    assert copy(release) == "0.1.0"
+    assert copy(archive) == copy(shallow) == versions[-1]
     for older, newer in zip(versions, versions[1:] + ["0.1.1~0"]):
         run(tmp_path, f"dpkg --compare-versions {older} lt {newer}")
 
