@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Runs the README's commands on a minimal Debian system with empty apt lists.
+"""Runs the README's commands on a minimal Debian system with empty apt lists, and an uptime of one minute.
 
 Requires root, mmdebstrap and the host's Debian mirror. The system runs in private mount and PID namespaces, so that no
 mount or process outlives this program. It shares only the network with the host, and root's compiler cache. The cache
@@ -16,10 +16,12 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 DEFAULT_PORT = 7379
 TIMEOUT_S = 3600
+UPTIME_S = 60
 
 # Arguments: the system's directory, the account, the host's compiler cache and the commands. This shell is process 1,
 # and stays to reap the daemons.
@@ -31,28 +33,36 @@ mount --rbind /dev "$system/dev"
 mount --rbind /sys "$system/sys"
 mount -t proc proc "$system/proc"
 cp /etc/hosts /etc/resolv.conf "$system/etc/"
-mkdir "$system/ccache"
+mkdir -p "$system/ccache"
 chroot "$system" chown -R "$account:" /srv/keyway /ccache
 [ "$account" != root ] || mount --bind "$ccache" "$system/ccache"
 chroot "$system" runuser --login "$account" --whitelist-environment KEYWAY_TEST_SEED,KEYWAY_TEST_WORKERS,KEYWAY_TIME_SCALE \
-    --session-command "set -eux; export CCACHE_DIR=/ccache; cd /srv/keyway; $commands"
+    --session-command "set -eux -o pipefail; export CCACHE_DIR=/ccache; cd /srv/keyway; $commands"
 exit
 """
 
-# The tests run next to both things that a developer may have: the files of a stopped cluster in .keyway, and a running
-# cluster on the default ports. A test that finds either one fails, or changes the number of keys. A compiler warning
-# fails the run.
-COMMANDS = """
-set -o pipefail
+CHECK_UPTIME = f"""
+test "$(cut -d . -f 1 /proc/uptime)" -lt {2 * UPTIME_S}
+"""
+
+UP = """
 ./dev up {options} 2>&1 | tee ~/output
 test "$(redis-cli -p {port} MSET user:1 ann user:3 bob user:4 eve)" = OK
 test "$(redis-cli -p {port} RENAME user:1 user:4)" = OK
 test "$(redis-cli -p {port} GET user:4)" = ann
 ./dev down
 test ! -e /usr/sbin/policy-rc.d
+"""
+
+# The tests run next to both things that a developer may have: the files of a stopped cluster in .keyway, and a running
+# cluster on the default ports. A test that finds either one fails, or changes the number of keys.
+TEST = """
 build/bin/keyway-cli local up --dir ~/other {options} >/dev/null
-./dev test 2>&1 | tee -a ~/output
+./dev test 2>&1 | tee ~/output
 test "$(redis-cli -p {port} DBSIZE)" = 0
+"""
+
+CHECK_WARNINGS = """
 if grep -E '^[^ ]+:[0-9]+:[0-9]+: warning: ' ~/output; then exit 1; fi
 """
 
@@ -61,10 +71,16 @@ def output_of(*command, **options):
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
 
 
-def isolated(*command):
+def isolated(*command, options=()):
     """Runs a command in new mount and PID namespaces, which end with it or with this program. Returns its status."""
-    wrapper = ["setpriv", "--pdeathsig", "KILL", "unshare", "--mount", "--pid", "--mount-proc", "--kill-child"]
+    wrapper = ["setpriv", "--pdeathsig", "KILL", "unshare", "--mount", "--pid", "--mount-proc", "--kill-child", *options]
     return subprocess.run([*wrapper, *command], stdin=subprocess.DEVNULL, timeout=TIMEOUT_S).returncode
+
+
+def just_booted():
+    """Returns the options of unshare for a time namespace, in which the clocks that count from boot show UPTIME_S."""
+    clocks = {"--monotonic": time.CLOCK_MONOTONIC, "--boottime": time.CLOCK_BOOTTIME}
+    return ["--time", *(f"{option}={UPTIME_S - int(time.clock_gettime(clock))}" for option, clock in clocks.items())]
 
 
 def host_mirror():
@@ -139,8 +155,13 @@ def main():
         bootstrap(options.release, system)
         copy_sources(clone)
         port = proxy_port()
-        commands = COMMANDS.format(port=port, options="" if port == DEFAULT_PORT else f"--port {port}")
-        status = isolated("sh", "-c", ENTER, "sh", system, "developer" if options.sudo else "root", ccache, commands)
+        for name, script in {"./dev up": UP, "./dev test": TEST}.items():
+            commands = (CHECK_UPTIME + script + CHECK_WARNINGS).format(port=port, options="" if port == DEFAULT_PORT else f"--port {port}")
+            began = time.monotonic()
+            status = isolated("sh", "-c", ENTER, "sh", system, "developer" if options.sudo else "root", ccache, commands, options=just_booted())
+            print("%s took %d:%02d." % (name, *divmod(time.monotonic() - began, 60)), flush=True)
+            if status != 0:
+                break
         for report in clone.glob("build/test-results/*.xml") if options.reports else ():
             shutil.copyfile(report, options.reports + report.name)
     return status
