@@ -53,11 +53,6 @@ if(KEYWAY_TESTS)
   target_link_libraries(sim_raft PRIVATE kw_base ${RAFT_STATIC})
   add_test(NAME sim.raft COMMAND sim_raft --seeds 100)
   set_tests_properties(sim.raft PROPERTIES LABELS sim)
-  add_test(NAME sim.raft_mutations COMMAND sim_raft --mutations)
-  add_test(NAME sim.raft_long COMMAND sim_raft --seeds 4000)
-  add_test(NAME sim.txn_long COMMAND test_txn_sim 1 3000 WORKING_DIRECTORY ${PROJECT_SOURCE_DIR})
-  add_test(NAME sim.failover_long COMMAND test_failover_plan 1-5000)
-  set_tests_properties(sim.raft_mutations sim.raft_long sim.txn_long sim.failover_long PROPERTIES LABELS slow TIMEOUT 3600)
 endif()
 
 # Protocol models. models/check.sh exits with status 77 if spin is not installed.

@@ -1,7 +1,7 @@
 """
 Connects the test harness to pytest: process supervision, per-class cleanup, timeouts and shared clusters.
 
-The markers are listed in pytest.ini, and tests/run and tests/slices/table.py select the tests. See docs/internals/testing.md.
+The markers are listed in pytest.ini, and tests/run and tests/gate/stages.py select the tests. See docs/internals/testing.md.
 """
 
 import functools
@@ -81,7 +81,7 @@ def pytest_collection_modifyitems(config, items):
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport():
+def pytest_runtest_makereport(item):
     """Fails the setup, call or teardown during which a process crashed, and attaches the server logs to any failure."""
     report = (yield).get_result()
     if hasattr(report, "wasxfail") and report.when != "call":
@@ -89,6 +89,8 @@ def pytest_runtest_makereport():
         del report.wasxfail
         report.outcome = "failed"
     if report.failed:
+        if report.when == "call" and item.get_closest_marker("checker"):
+            report.sections.append(("A checker's finding", "Repeat it with KEYWAY_TEST_SEED=%d." % harness.SEED))
         report.sections += [("Log of " + title, text) for title, text in processes.server_logs()]
     failures = processes.take_failures()
     if failures:

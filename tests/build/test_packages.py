@@ -43,6 +43,16 @@ def test_contents(name):
     assert {f"/usr/share/doc/{name}/changelog.gz", *FILES[name]} <= paths
 
 
+@pytest.mark.parametrize("name", FILES)
+def test_the_gate_tests_the_packaged_program(name, tmp_path):
+    """The gate runs build-package/bin/, because some tests need the symbols that packaging strips."""
+    subprocess.run(["dpkg-deb", "--extract", package(name), tmp_path], check=True)
+    packaged = tmp_path / FILES[name][0].lstrip("/")
+    command = ["readelf", "--hex-dump=.note.gnu.build-id", "--hex-dump=.text", "--hex-dump=.rodata"]
+    dumps = {subprocess.check_output([*command, path]) for path in (packaged, ROOT / "build-package/bin" / packaged.name)}
+    assert len(dumps) == 1
+
+
 def test_lintian_reports_no_errors():
     command = ["lintian", "--no-cfg", "--no-override", "--fail-on", "none", *map(package, FILES)]
     result = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -27,7 +27,7 @@ def commit(tree):
 
 def commit_scripts(tree):
     """Creates a repository with only the files that a release reads before it builds."""
-    scripts = ("dev", "tests/slices/run", "tests/slices/table.py", *ROOT.glob("tests/tools/*.sh"))
+    scripts = ("dev", "tests/gate/run", "tests/gate/results.py", "tests/gate/stages.py", *ROOT.glob("tests/tools/*.sh"))
     for name in (".gitignore", "CMakeLists.txt", "CHANGELOG.md", "ansible/galaxy.yml", CHART, *scripts):
         copy = tree / (ROOT / name).relative_to(ROOT)
         copy.parent.mkdir(parents=True, exist_ok=True)
@@ -57,10 +57,10 @@ def test_rejects_uncommitted_changes_and_different_versions(tmp_path, path, pref
     assert done.returncode == 1 and f"{path} has version '99.0.0'" in done.stderr, done.stderr
 
 
-def test_rejects_a_commit_on_which_slices_have_not_passed(tmp_path):
+def test_rejects_sources_on_which_the_gate_has_not_passed(tmp_path):
     commit_scripts(tmp_path)
     done = release(tmp_path)
-    assert done.returncode == 1 and "slices have not passed on this commit" in done.stderr, done.stderr
+    assert done.returncode == 1 and "the gate has not passed on these sources" in done.stderr, done.stderr
 
 
 @pytest.mark.slow
@@ -76,8 +76,9 @@ def test_release(tmp_path, monkeypatch):
     tree = shutil.copytree(ROOT, tmp_path / "tree", symlinks=True, ignore=generated)
     (tree / "ansible/ignored.pyc").touch()
     (tree / "deploy/helm/keyway/ignored.pyc").touch()
+    changelog = tree / "CHANGELOG.md"
+    changelog.write_text(changelog.read_text().replace(VERSION + " (unreleased)", VERSION + " (2027-01-01)"))
     commit(tree)
-    subprocess.run(["git", "tag", "v" + VERSION], cwd=tree, check=True)
     done = release(tree, "--untested", "--base", podman.BASE, "--podman", podman.__file__)
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
 

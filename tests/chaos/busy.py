@@ -24,8 +24,6 @@ BURN = "while True: pass"
 
 
 class Busy(failover.Run):
-    META_DIRECTIVES = {"busy-timeout": None}  # the default; the other scenarios shorten it to provoke failovers
-
     def __init__(self, seed):
         super().__init__(seed, 0)
         self.scripts = self.saves = 0

@@ -30,11 +30,12 @@ sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "support")]
 
 import harness  # noqa: E402
 import processes  # noqa: E402
+import schedule  # noqa: E402
 from harness import ConnectionClosed, ReplyError  # noqa: E402
 
 WRITERS, POPPERS, TAGS = 8, 6, 24
 SHUTDOWN_S = 8
-REPLY_TIMEOUT_S = 25  # request-timeout plus a margin for a busy host
+REPLY_TIMEOUT_S = 30  # request-timeout plus a margin for a busy host
 POP_S = ("0.2", "1", "2")
 LOSS_WINDOW_S = 2  # without `durable`, a fault may lose the writes of this many seconds before it
 FENCED_AFTER_S = 3  # a primary that is cut off acknowledges writes until its lease ends, and the replies take time
@@ -359,8 +360,7 @@ class Run:
     def drain_while_silent(self):
         self.drain(self.cluster.primary_of(self.rng.randrange(3)))
 
-    def inject_fault(self):
-        name = self.rng.choice(list(FAULTS))
+    def inject_fault(self, name):
         FAULTS[name](self)
         self.done[name] += 1
         processes.check()
@@ -390,17 +390,18 @@ FAULTS = {
 
 def main():
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--seconds", type=float, default=1800)
-    options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
+    schedule.add_options(options)
     options = options.parse_args()
+    faults = schedule.faults(list(FAULTS), options)
     print("seed %d" % options.seed, flush=True)
     run = Run(options.seed)
     try:
         for client in run.clients:
             client.start()
-        deadline = time.monotonic() + options.seconds
-        while time.monotonic() < deadline and not run.checker.failures:
-            run.inject_fault()
+        for name in faults:
+            run.inject_fault(name)
+            if run.checker.failures:
+                break
         run.final_check()
     finally:
         run.close()

@@ -4,12 +4,14 @@ Read and write through two proxies while primaries, replicas, whole shards, meta
 restarted and partitioned (see cuts.py). Nodes also lose the end of their append-only files, and swap addresses.
 Replaced primaries claim their slots again with the highest epoch. Checks:
 
-* With `durable`, no acknowledged write is lost. With --durable 0, a fault loses no write that was acknowledged more than
-  two seconds before it. A deleted key that comes back is a lost write. No cross-slot transaction is ever torn.
+* A fault loses no write that was acknowledged more than two seconds before it. With --durable 1, it loses no acknowledged
+  write at all. A deleted key that comes back is a lost write. No cross-slot transaction is ever torn.
 * No push or increment is applied twice, or after it was reported as not executed. Reads are not stale.
 * There is no split brain: a replaced primary acknowledges no write.
 * After each fault, every replica is in its shard's in-sync set, no failover is pending, and both proxies serve all shards.
-* No node logs a CRITICAL line or a crash report. The nodes have exactly the production settings.
+* No node logs a CRITICAL line or a crash report.
+
+The Redis nodes have exactly the production settings, and Keyway has its default timeouts.
 
 With --replicas 2, a primary also dies while one replica lags and the other is frozen. Partitions require permission to
 create network namespaces. Pass --no-cuts to skip them.
@@ -20,7 +22,6 @@ The run prints its seed, which determines the faults, and ends with "N passed, N
 import argparse
 import contextlib
 import glob
-import itertools
 import os
 import random
 import signal
@@ -38,6 +39,7 @@ import harness  # noqa: E402
 import net  # noqa: E402
 import processes  # noqa: E402
 import registers  # noqa: E402
+import schedule  # noqa: E402
 import stale_claims  # noqa: E402
 from data import TAGS  # noqa: E402
 from harness import ReplyError, wait_until  # noqa: E402
@@ -47,8 +49,8 @@ WRITERS, READERS = 8, 2
 # Without `durable`, a proxy that is cut off from the metadata service writes to the old primary until it is redirected.
 OVERLAP_S = 0.3
 RECOVERY_TIMEOUT_S = 10  # time to detect broken connections and reconnect after a fault
-REPLACED_AFTER_S = 2  # 'busy-timeout', shortened so that many freezes outlast it
-REQUEST_TIMEOUT_S = 15
+DEFAULT_BUSY_TIMEOUT_S = 15
+REQUEST_TIMEOUT_S = 20  # the default
 HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failures, so they excuse no loss
 
 # Also returns the replication ID, which changes whenever a node becomes a primary.
@@ -123,6 +125,7 @@ class Run:
     DIRECTIVES = {}  # proxy directives
     META_DIRECTIVES = {}
     REPLICAS = 1  # per shard
+    BUSY_TIMEOUT_S = None  # replaces the default, so that a run has more failovers of frozen nodes
     FAULTS = (
         "kill_primary", "restart_primary", "kill_replica", "restart_shard", "stale_replica", "reuse_addresses", "power_failure",
         "quick_restart", "freeze_primary", "freeze_primary_long", "freeze_replica", "planned", "kill_leader", "freeze_leader",
@@ -143,11 +146,12 @@ class Run:
         machines = [network.host() if network else harness.LOCAL for _ in range(self.initial_nodes + 5)]
         self.cluster = harness.Cluster(3, self.REPLICAS, machines=machines[:-5], exact=True)
         # Nodes may change their addresses only if the service has `cluster-nodes`, which the Helm chart sets.
-        directives = {"election-timeout": None, "busy-timeout": 1000 * REPLACED_AFTER_S, "cluster-nodes": " ".join(self.cluster.addresses()), **self.META_DIRECTIVES}
+        directives = {"election-timeout": None, "cluster-nodes": " ".join(self.cluster.addresses()), **self.META_DIRECTIVES}
+        if self.BUSY_TIMEOUT_S:
+            directives["busy-timeout"] = 1000 * self.BUSY_TIMEOUT_S
         self.meta = MetaCluster(3, directives, machines=machines[-5:-2])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
-        settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "durable": durable}
-        settings.update({"request-timeout": 1000 * REQUEST_TIMEOUT_S, **self.DIRECTIVES})
+        settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "durable": durable, **self.DIRECTIVES}
         self.proxies = [harness.Proxy(None, settings, machine=machine) for machine in machines[-2:]]
         self.clients = self.create_clients()
         self.done = dict.fromkeys(self.faults, 0)
@@ -299,16 +303,17 @@ class Run:
         node.start()
 
     def freeze(self, node, shortest, longest):
+        """Freezes a node for a time between two multiples of 'busy-timeout'."""
         print("%s   freezing %s" % (data.wall_time(), node.addr), flush=True)
         node.freeze()
-        time.sleep(self.rng.uniform(shortest, longest) * REPLACED_AFTER_S)
+        time.sleep(self.rng.uniform(shortest, longest) * (self.BUSY_TIMEOUT_S or DEFAULT_BUSY_TIMEOUT_S))
         node.thaw()
 
     def freeze_primary(self):
         self.freeze(self.node("primary"), 0.02, 0.8)
 
     def freeze_primary_long(self):
-        self.freeze(self.node("primary"), 0.8, 2.5)
+        self.freeze(self.node("primary"), 0.9, 2)
 
     def resume_in_script(self):
         """Replaces a primary that has frozen in a script, with an epoch that no other node has heard of."""
@@ -530,15 +535,13 @@ class Run:
 
 def main(run_class=Run, description=__doc__):
     options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--seconds", type=float, default=1800)
-    options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    options.add_argument("--durable", type=int, default=1, help="Set `durable` on the proxies (default: %(default)s)")
+    schedule.add_options(options)
+    options.add_argument("--durable", type=int, default=0, help="Set `durable` on the proxies (default: %(default)s)")
     options.add_argument("--replicas", type=int, default=1, help="Start this many replicas per shard (default: %(default)s)")
     options.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
-    options.add_argument("--only", help="Inject only these comma-separated faults")
-    options.add_argument("--once", action="store_true", help="Inject each fault once, in order, and ignore --seconds")
+    options.add_argument("--busy-timeout", type=int, metavar="SECONDS", help="Shorten `busy-timeout`, so that freezes take less time")
     options = options.parse_args()
-    run_class.REPLICAS = options.replicas
+    run_class.REPLICAS, run_class.BUSY_TIMEOUT_S = options.replicas, options.busy_timeout
     print("seed %d" % options.seed, flush=True)
     try:
         run = run_class(options.seed, options.durable, None if options.no_cuts else net.Net())
@@ -547,13 +550,10 @@ def main(run_class=Run, description=__doc__):
         return 2
     if processes.keep_files():
         print("logs: " + " ".join(part.dir for part in (run.cluster, run.meta, *run.proxies)), flush=True)
-    names = options.only.split(",") if options.only else list(run.faults)
-    checker, deadline = run.checker, time.monotonic() + options.seconds
-    # Each round has every fault once, in a new order.
-    rounds = (name for _ in itertools.count() for name in run.rng.sample(names, len(names)))
+    checker, faults = run.checker, schedule.faults(list(run.faults), options)
     try:
         run.start_load()
-        for name in names if options.once else itertools.takewhile(lambda _: time.monotonic() < deadline, rounds):
+        for name in faults:
             run.inject_fault(name)
             if checker.failures:
                 break

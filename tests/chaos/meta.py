@@ -26,6 +26,7 @@ import harness  # noqa: E402
 import processes  # noqa: E402
 import meta_harness  # noqa: E402
 import relay as relays  # noqa: E402
+import schedule  # noqa: E402
 
 WRITERS, COUNTERS, READERS = 4, 3, 2
 REPLY_TIMEOUT_S = 0.5  # short, so that clients quickly give up on a frozen leader
@@ -368,7 +369,7 @@ class Run:
     def __init__(self, seed, names, disks, clocks, count=3):
         self.rng = random.Random(seed)
         self.checker, self.stop = self.checker_class(), threading.Event()
-        self.names, self.disks = names, disks
+        self.disks = disks
         self.cluster, self.relay = start_cluster(count, disks, clocks)
         self.faults = Faults(self.cluster, self.relay, disks, clocks, self.rng)
         self.done = dict.fromkeys(names, 0)
@@ -414,8 +415,7 @@ class Run:
             self.checker.fail("no writes %s\n%s" % (when, logs))
         return time.monotonic() - began
 
-    def inject_fault(self, name=None):
-        name = name or self.rng.choice(self.names)
+    def inject_fault(self, name):
         self.checker.longest_gap = 0.0
         text = getattr(self.faults, name)()
         time.sleep(self.rng.uniform(0.1, 2.5))  # the duration of the fault
@@ -494,28 +494,24 @@ class Run:
 
 def main(run_class=Run, about=__doc__):
     options = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--seconds", type=float, default=1800)
-    options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    options.add_argument("--only", default=",".join(NAMES), help="Inject only these comma-separated faults: " + ", ".join(NAMES))
+    schedule.add_options(options)
     options = options.parse_args()
-    names = options.only.split(",")
-    if set(names) - set(NAMES):
-        raise SystemExit("chaos: Unknown fault %s. Choose from: %s" % (", ".join(set(names) - set(NAMES)), ", ".join(NAMES)))
+    names = list(NAMES)
     disks, clocks = Disks(), Clocks()
     skipped = 0
     for part, prefix in ((disks, "disk_"), (clocks, "clock_")):
         if not part.usable():
             skipped += sum(name.startswith(prefix) for name in names)
             names = [name for name in names if not name.startswith(prefix)]
-    if not names:
-        raise SystemExit("chaos: None of these faults is available in this build.")
-    print("seed %d, faults: %s" % (options.seed, ", ".join(names)))
+    faults = schedule.faults(names, options)
+    print("seed %d" % options.seed, flush=True)
     run = run_class(options.seed, names, disks, clocks)
     try:
         run.start_load()
-        deadline = time.monotonic() + options.seconds
-        while time.monotonic() < deadline and not run.checker.failures:
-            run.inject_fault()
+        for name in faults:
+            run.inject_fault(name)
+            if run.checker.failures:
+                break
         run.stop_load()
         good = run.final_check()
     finally:

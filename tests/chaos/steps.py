@@ -98,6 +98,7 @@ class Breakpoint:
 
 
 class Run(moves.Run):
+    BUSY_TIMEOUT_S = 2
     META_DIRECTIVES = {**moves.Run.META_DIRECTIVES, "election-timeout": 3000}  # the leader is paused while gdb attaches
     DURABLE = 1
     ATOMIC = False

@@ -1,4 +1,7 @@
-"""The chaos scenarios: a short run for CI, and long ones for the slices. `./dev chaos` has more options."""
+"""The chaos scenarios: a short run for CI, every fault for the gate, and long ones for the rotation.
+
+`./dev chaos` has more options.
+"""
 
 import os
 import subprocess
@@ -12,7 +15,16 @@ pytestmark = [pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(
 
 NEWER_SERVERS = ["redis-8.8", "valkey-9.1"]
 SERVERS = [None, *NEWER_SERVERS]
-SECONDS = {"moves": 300, "failover": 120, "transactions": 120}  # with and without `durable`: 18 minutes per server
+# The gate runs the servers side by side. Each meets every fault in a failover run. They divide the other runs' faults.
+GATE_RUNS = {
+    "failover": ["failover"],
+    "moves": ["moves", "--part", "{part}"],
+    "transactions": ["transactions", "--part", "{part}"],
+    "durable": ["failover", "--part", "{part}", "--durable", "1", "--replicas", "2"],
+    "locks": ["locks", "--part", "{part}"],
+    "meta": ["meta", "--part", "{part}"],
+    "data": ["data", "--part", "{part}"],
+}
 
 
 def run_chaos(*arguments, server=None):
@@ -45,23 +57,17 @@ def test_short_run(server, scenario, durable, faults):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scenario", ["meta", "locks", "data"])
-def test_scenario(scenario):
-    run_chaos(scenario, "--seconds", "240")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("durable", ["0", "1"], ids="durable-{}".format)
-@pytest.mark.parametrize("scenario", SECONDS)
+@pytest.mark.parametrize("run", GATE_RUNS)
 @pytest.mark.parametrize("server", SERVERS, ids=lambda server: server or "default")
-def test_guarantee(server, scenario, durable):
-    run_with_partitions(scenario, "--seconds", str(SECONDS[scenario]), "--durable", durable, "--seed", str(harness.SEED), server=server)
+def test_every_fault(server, run):
+    part = "%d/%d" % (SERVERS.index(server) + 1, len(SERVERS))
+    run_chaos(*(word.format(part=part) for word in GATE_RUNS[run]), "--once", "--seed", str(harness.SEED), server=server)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("durable", ["0", "1"])
-def test_every_fault_with_two_replicas(durable):
-    run_with_partitions("failover", "--once", "--replicas", "2", "--durable", durable, "--seed", str(harness.SEED))
+@pytest.mark.parametrize("scenario", ["moves", "transactions"])
+def test_durable_writes(scenario):
+    run_with_partitions(scenario, "--once", "--durable", "1", "--busy-timeout", "2", "--seed", str(harness.SEED))
 
 
 @pytest.mark.slow

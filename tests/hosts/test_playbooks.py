@@ -2,7 +2,7 @@
 The playbooks in ansible/ on real systemd hosts (hosts.py), under a steady load whose acknowledged writes are verified.
 Every step also searches Ansible's verbose output and the hosts' journals for secrets.
 
-The steps build on each other and run in order. The slice `packages` omits those that are marked slow, and runs the long
+The steps build on each other and run in order. The stage `packages` omits those that are marked slow, and runs the long
 playbooks through Mitogen, which halves their time. With KEYWAY_KEEP=1 the hosts stay up for inspection with hosts.py.
 """
 

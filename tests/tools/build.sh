@@ -16,7 +16,7 @@ build_asan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=address,undefi
 build_tsan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=thread)
 # libFuzzer needs coverage instrumentation in the libraries as well as in the fuzz targets.
 build_fuzz_options=("${build_asan_options[@]}" -DKEYWAY_TESTS=OFF -DKEYWAY_FUZZ=ON -DCMAKE_C_FLAGS=-fsanitize=fuzzer-no-link)
-build_package_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_TESTS=OFF -DKEYWAY_PORTABLE=ON)
+build_package_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_PORTABLE=ON)
 
 # Versions of clang-format disagree in details. The sources follow the version in Debian 12.
 clang_format=clang-format-14
@@ -70,6 +70,17 @@ build_run() {
 build_all() {
     # shellcheck disable=SC2086  # a list of names
     build_configure "$@" && build_run "$1" ${build_targets:-}
+}
+
+# build_packages OPTION...: builds the Debian packages in build-package/packages/.
+build_packages() {
+    build_all build-package "${build_package_options[@]}" "$@" || return
+    rm -rf build-package/packages
+    if ! (cd build-package && cpack -B packages >packages.log 2>&1); then
+        tail -n 20 build-package/packages.log >&2
+        return 1
+    fi
+    rm -rf build-package/packages/_CPack_Packages
 }
 
 # build_programs [OPTION ...]: builds only the programs, in build/. The tests use the same objects.

@@ -33,7 +33,7 @@ case $1 in
         ;;
     shell)
         require shellcheck
-        shellcheck -x dev .ci/run tests/run tests/{containers,models,tools}/*.sh deploy/*.sh deploy/helm/keyway/scripts/*.sh
+        shellcheck -x dev .ci/run tests/run tests/{containers,gate,models,tools}/*.sh deploy/*.sh deploy/helm/keyway/scripts/*.sh
         ;;
     ansible)
         linter=$(server_path ansible-lint-26.3) || exit $(($? == 1 ? 77 : 1))

@@ -19,7 +19,7 @@ packages_docs=(mkdocs mkdocs-material)
 packages_release=("${packages_package[@]}" ansible-core git podman python3 runc)
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" git iproute2 lua-check mmdebstrap shellcheck
     valkey-server valkey-tools)
-packages_slices=("${packages_ci[@]}" "${packages_package[@]}" "${packages_charts[@]}" "${packages_docs[@]}" haproxy
+packages_all_tests=("${packages_ci[@]}" "${packages_package[@]}" "${packages_charts[@]}" "${packages_docs[@]}" haproxy
     # Checkers and debugging tools
     gdb libnghttp2-dev lintian netcat-openbsd spin strace tcl valgrind
     # Client libraries and frameworks
@@ -30,9 +30,9 @@ packages_slices=("${packages_ci[@]}" "${packages_package[@]}" "${packages_charts
     chromium prometheus prometheus-redis-exporter
     # Playbooks and their test hosts
     ansible-core ansible-mitogen openssh-client)
-packages_containers=("${packages_slices[@]}" gpg gpg-agent podman runc
+packages_containers=("${packages_all_tests[@]}" gpg gpg-agent podman runc
     conntrack containerd containernetworking-plugins iptables)
-packages_bench=("${packages_slices[@]}" etcd-server nutcracker)
+packages_bench=("${packages_all_tests[@]}" etcd-server nutcracker)
 
 # On Debian 12, these packages come from bookworm-backports.
 packages_backported=(libraft-dev valkey-server valkey-tools)
@@ -313,7 +313,7 @@ packages_list() {
             lint) packages+=("${packages_lint[@]}") ;;
             package) packages+=("${packages_package[@]}") ;;
             ci) packages+=("${packages_ci[@]}") ;;
-            slices) packages+=("${packages_slices[@]}") ;;
+            all_tests) packages+=("${packages_all_tests[@]}") ;;
             containers) packages+=("${packages_containers[@]}") ;;
             charts) packages+=("${packages_charts[@]}") ;;
             docs) packages+=("${packages_docs[@]}") ;;

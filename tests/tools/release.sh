@@ -16,12 +16,13 @@ usage() {
 Usage: ./dev release [--base IMAGE] [--podman PROGRAM] [--untested]
 
 Build the Debian packages, the container image, the Helm chart, the Ansible collection
-and SHA256SUMS from a clean clone of HEAD, in build-release/. Every slice of the tests must
-have passed on this commit (see `./dev slices`).
+and SHA256SUMS from a clean clone of HEAD, in build-release/. The gate must have passed on
+these sources (see `./dev gate --help`). Until CHANGELOG.md has a release date for the version,
+the packages are versioned as a prerelease.
 
   --base IMAGE      Build on this Debian 12 or 13 image (default: BASE in the Containerfile)
   --podman PROGRAM  Run this program to build and save the image (default: podman)
-  --untested        Build even if slices have not passed. Do not publish the result
+  --untested        Build even if the gate has not passed. Do not publish the result
 TEXT
 }
 
@@ -61,7 +62,7 @@ expect_version ansible/galaxy.yml 'version: '
 expect_version CHANGELOG.md '## '
 
 command -v python3 >/dev/null || packages_ensure release
-$untested || tests/slices/run --check
+$untested || tests/gate/run --check
 
 packages_ensure release
 helm=$(helm_path)
@@ -77,7 +78,9 @@ echo "Building Keyway $version from commit $(git rev-parse --short HEAD)..."
 "$helm" package deploy/helm/keyway --destination "$output" >/dev/null
 # Ansible requires a UTF-8 locale and blocking standard streams.
 LC_ALL=C.UTF-8 ansible-galaxy collection build ansible --output-path "$output" </dev/null 2>&1 | cat
-SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) ./dev package >/dev/null
+# shellcheck source=tests/tools/build.sh
+. tests/tools/build.sh
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) build_packages -DKEYWAY_RELEASE=ON
 cp build-package/packages/*.deb "$output"
 "$podman" build "${image_options[@]}" --tag "keyway:$version" .
 "$podman" save --output "$output/keyway-image_${version}_$(dpkg --print-architecture).tar" "keyway:$version"

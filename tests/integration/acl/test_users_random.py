@@ -9,6 +9,8 @@ import os
 import random
 import re
 
+import pytest
+
 import harness
 from harness import ReplyError
 
@@ -43,6 +45,7 @@ def without_time_and_client(log):
     return [entry[:10] for entry in log]
 
 
+@pytest.mark.checker
 class Random(harness.ProxyTest):
     PROGRAM = "redis-server"
     PRIMARIES = 2

@@ -5,6 +5,8 @@ database 0, including keys in the same slot.
 
 import random
 
+import pytest
+
 import harness
 import random_commands
 
@@ -36,6 +38,7 @@ class Generator(random_commands.Generator):
         )  # fmt: skip
 
 
+@pytest.mark.checker
 class Database(random_commands.DifferentialTest):
     DIRECTIVES = {"workers": 2, "databases": 16}
 

@@ -106,6 +106,7 @@ class Generator(random_transactions.Generator):
         return self.call() if x < 0.2 else self.listing() if x < 0.28 else super().unit()
 
 
+@pytest.mark.checker
 class Random(random_transactions.Comparison, LearningTest):
     TEST_TIMEOUT = 600 * harness.SIZE
 

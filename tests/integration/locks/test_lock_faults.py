@@ -45,6 +45,7 @@ class Checker(unittest.TestCase):
         self.assertEqual(chaos.find_token_inversions([first, concurrent, after]), [(first, after)])
 
 
+@pytest.mark.checker
 class Faults(unittest.TestCase):
     def test_no_lock_has_two_owners(self):
         """Injects each fault once, in an order that depends on the seed."""

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.release_only
 DISK_FAILED, DIRECTORY_REJECTED = 70, 2  # exit codes
 
 
+@pytest.mark.checker
 class Chaos(harness.unittest.TestCase):
     def test_nothing_acknowledged_is_lost(self):
         """Injects each fault at least once, in an order that depends on the seed."""

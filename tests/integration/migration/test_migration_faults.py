@@ -11,7 +11,7 @@ import harness
 import moves as chaos
 import steps
 
-pytestmark = pytest.mark.release_only
+pytestmark = [pytest.mark.release_only, pytest.mark.checker]
 
 
 class CrashRun(chaos.Run):

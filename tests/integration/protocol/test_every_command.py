@@ -77,6 +77,7 @@ CLUSTER_READS = {
 CLUSTER_WITH_NODE_ID = {"cluster|replicas", "cluster|slaves", "cluster|count-failure-reports"}
 
 
+@pytest.mark.checker
 class EveryCommand(harness.ProxyTest):
     """Runs through a proxy in front of three shards."""
 
@@ -282,6 +283,7 @@ TWO_SHARDS = {
 
 
 @pytest.mark.core
+@pytest.mark.checker
 class EveryKeyedCommand(ComparisonTest):
     NODE_CONFIG = FAST_TIMERS
     SHARED_SETTINGS = {"databases-spread": "5"}

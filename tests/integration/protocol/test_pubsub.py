@@ -165,7 +165,7 @@ class Fanout(Base):
         names = ["o%d" % i for i in range(20)]
         subs = [self.subscribe(*names, resp=r) for r in (2, 3, 2)]
         p = self.client()
-        rng = random.Random(7)
+        rng = random.Random(harness.SEED)
         sent = [(rng.choice(names).encode(), b"%d" % i) for i in range(5000)]
         p.send(b"".join(encode("PUBLISH", *m) for m in sent))
         self.assertEqual(p.read_n(len(sent)), [3] * len(sent))

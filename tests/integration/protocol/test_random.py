@@ -8,6 +8,7 @@ from random_commands import CLIENTS, COMMANDS, DifferentialTest
 
 @pytest.mark.tsan
 @pytest.mark.asan
+@pytest.mark.checker
 class Random(DifferentialTest):
     def test_replies_match_redis(self):
         workers = [harness.Worker(self.one_client, i, COMMANDS // CLIENTS) for i in range(CLIENTS)]

@@ -249,7 +249,7 @@ class Cluster(harness.ProxyTest):
         for options in ((), ("NOLOOP",), ("BCAST",), ("BCAST", "PREFIX", "{"), ("OPTOUT",)):
             cache = self.cache(*options)
             p = self.client()
-            rng = random.Random(3)
+            rng = random.Random(harness.SEED)
             keys = [self.cluster.key(i % 3, "all", n=i).encode() for i in range(24)]
             expected = {}
             for key in keys:

@@ -490,10 +490,11 @@ class DurableFamily(FaultTest):
 
 
 @pytest.mark.release_only
+@pytest.mark.checker
 class Chaos(unittest.TestCase):
     def test_short_run(self):
         program = os.path.join(harness.REPO, "tests", "chaos", "transactions.py")
         faults = "kill_primary_ahead,kill_proxy,freeze_proxy,move_slots"
-        command = [sys.executable, program, "--no-cuts", "--once", "--seed", str(harness.SEED), "--only", faults]
+        command = [sys.executable, program, "--no-cuts", "--once", "--durable", "1", "--seed", str(harness.SEED), "--only", faults]
         done = subprocess.run(command, capture_output=True, text=True, timeout=300)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)

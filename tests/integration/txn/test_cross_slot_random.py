@@ -45,6 +45,7 @@ class ReadsGenerator(Generator):
         return [self.reads() if self.r.random() < 0.3 else self.draw(lambda: self.r.choice(self.single + [self.multi_key])(), self.is_in_one_slot)]
 
 
+@pytest.mark.checker
 class RandomTest(Comparison, ComparisonTest):
     TEST_TIMEOUT = 600
     GENERATOR = Generator

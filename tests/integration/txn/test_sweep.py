@@ -7,6 +7,8 @@ valid calls (command_calls.py) in every context. Its options and some invalid ca
 import itertools
 import re
 
+import pytest
+
 import command_calls
 import command_rules
 import harness
@@ -120,6 +122,7 @@ def other_calls(spec, valid):
     return [list(call) for call in dict.fromkeys(map(tuple, others)) if list(call) not in valid]
 
 
+@pytest.mark.checker
 class Sweep(ComparisonTest):
     TEST_TIMEOUT = 600
 

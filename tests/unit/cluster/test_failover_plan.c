@@ -25,7 +25,7 @@
 #include "tests/unit/cluster/failover_plan/sim_events.h"
 
 enum {
-    SEEDS = 150, /* sim.failover_long runs 5,000 */
+    SEEDS = 150, /* `./dev test simulations` runs more */
     MUTANT_SEEDS = 5000,
     JOIN_MS = 3000,
     EVIDENCE_MS = 3000, /* two delayed messages */

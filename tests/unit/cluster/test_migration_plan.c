@@ -4,7 +4,8 @@
  * served as its last acknowledged write left it, or its clients must wait. At the end, each key must be on
  * exactly one shard and no slot may be open.
  *
- *   test_migration_plan SEED    traces one run
+ *   test_migration_plan SEED          traces one run
+ *   test_migration_plan FIRST-LAST    lists the seeds that fail
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -463,6 +464,19 @@ static void test_large_keys_leave_only_after_the_replicas_have_the_last_part(voi
     kw_migration_op_deinit(&op);
 }
 
+static int run_seeds(const char *range) {
+    char *end;
+    uint64_t first = strtoull(range, &end, 10), last = *end == '-' ? strtoull(end + 1, NULL, 10) : first;
+    unsigned failures = 0;
+    for (uint64_t seed = first; seed <= last; seed++) {
+        const char *failure = run_seed(seed, first == last);
+        if (failure) printf("seed %llu: %s\n", (unsigned long long)seed, failure);
+        failures += failure != NULL;
+    }
+    printf("%u of %llu seeds failed\n", failures, (unsigned long long)last - first + 1);
+    return failures > 0;
+}
+
 int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_invariants_hold_under_random_faults),
@@ -470,10 +484,6 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_large_keys_leave_only_after_the_replicas_have_the_last_part),
         cmocka_unit_test(test_hold_opens_no_window_but_finishes_an_open_one),
     };
-    if (argc > 1) {
-        const char *failure = run_seed(strtoull(argv[1], NULL, 10), true);
-        printf("%s\n", failure ? failure : "OK");
-        return failure != NULL;
-    }
+    if (argc > 1) return run_seeds(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
