@@ -1,7 +1,9 @@
 /* Reads the clocks with clock_gettime(). See clock.h. */
 #include "base/clock.h"
 
+#include <errno.h>
 #include <time.h>
+#include <uv.h>
 
 static uint64_t read_us(clockid_t id) {
     struct timespec now;
@@ -14,7 +16,7 @@ uint64_t kw_clock_thread_us(void) {
 }
 
 uint64_t kw_clock_us(void) {
-    return read_us(CLOCK_MONOTONIC);
+    return KW_CLOCK_START_US + read_us(CLOCK_MONOTONIC);
 }
 
 uint64_t kw_clock_ms(void) {
@@ -23,4 +25,27 @@ uint64_t kw_clock_ms(void) {
 
 uint64_t kw_clock_wall_us(void) {
     return read_us(CLOCK_REALTIME);
+}
+
+uint64_t kw_clock_loop_ms(const uv_loop_t *loop) {
+    return KW_CLOCK_START_MS + uv_now(loop);
+}
+
+uint64_t kw_clock_with_suspend_ms(void) {
+    return KW_CLOCK_START_MS + read_us(CLOCK_BOOTTIME) / 1000U;
+}
+
+void kw_clock_cond_init(pthread_cond_t *cond) {
+    pthread_condattr_t attr;
+    pthread_condattr_init(&attr);
+    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
+    pthread_cond_init(cond, &attr);
+    pthread_condattr_destroy(&attr);
+}
+
+bool kw_clock_cond_wait(pthread_cond_t *cond, pthread_mutex_t *mutex, uint64_t deadline_ms) {
+    uint64_t uptime_ms = deadline_ms > KW_CLOCK_START_MS ? deadline_ms - KW_CLOCK_START_MS : 0;
+    const struct timespec deadline = {.tv_sec = (time_t)(uptime_ms / 1000U),
+                                      .tv_nsec = (long)(uptime_ms % 1000U) * 1000000L};
+    return pthread_cond_timedwait(cond, mutex, &deadline) != ETIMEDOUT;
 }

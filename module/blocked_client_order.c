@@ -15,6 +15,7 @@
 #include "module/lib/slots.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
+#include "module/server/clock.h"
 #include "module/txn/key_locks.h"
 #include "module/txn/step_commands.h"
 
@@ -209,7 +210,7 @@ void kw_queues_forget_client(uint64_t client_id) {
 
 void kw_queues_tick(void) {
     static uint64_t last_us;
-    uint64_t now_us = rm.MonotonicMicroseconds();
+    uint64_t now_us = kw_server_clock_us();
     clock_us += now_us - last_us < CLOCK_STEP_MAX_US ? now_us - last_us : CLOCK_STEP_MAX_US;
     last_us = now_us;
     settle_all();
@@ -316,12 +317,12 @@ static uint64_t version_of(kw_text key, size_t length) {
         LIST_INSERT_HEAD(&histories[hash_of(key)], h, link);
         history_count++;
     }
-    h->peeked_us = rm.MonotonicMicroseconds();
+    h->peeked_us = kw_server_clock_us();
     return h->newest;
 }
 
 void kw_queues_expire_versions(bool all) {
-    uint64_t now_us = rm.MonotonicMicroseconds();
+    uint64_t now_us = kw_server_clock_us();
     for (size_t i = 0; i < BUCKETS && history_count > 0; i++) {
         for (history *h = LIST_FIRST(&histories[i]), *next; h; h = next) {
             next = LIST_NEXT(h, link);

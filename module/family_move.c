@@ -20,6 +20,7 @@
 #include "module/server/calls.h"
 #include "module/server/catalog.h"
 #include "module/server/clients.h"
+#include "module/server/clock.h"
 #include "module/server/event_markers.h"
 #include "module/server/name_map.h"
 #include "module/server/node_table.h"
@@ -234,8 +235,8 @@ static void scan(rm_context *context, kw_buffer *sizes) {
     kw_buffer originals = {.arena = sizes->arena};
     kw_part part = kw_transfer_part(sizes->arena, 0);
     if (!found.cursor) found.cursor = rm.ScanCursorCreate();
-    for (uint64_t end_us = rm.MonotonicMicroseconds() + STEP_US;
-         !found.is_scanned && rm.MonotonicMicroseconds() < end_us; originals.length = 0) {
+    for (uint64_t end_us = kw_server_clock_us() + STEP_US; !found.is_scanned && kw_server_clock_us() < end_us;
+         originals.length = 0) {
         found.is_scanned = !rm.Scan(context, found.cursor, on_scanned, &originals);
         for (size_t i = 0; i < kw_buffer_list(&originals).count; i++) {
             kw_text name = kw_buffer_list(&originals).items[i];
@@ -419,8 +420,8 @@ static int apply_rounds(rm_context *context, const kw_text *args, size_t count) 
 /* Removes some names from the map, and with `deletes` their keys. Returns true if it is empty. */
 static bool drain(rm_context *context, kw_arena *arena, kw_name_map *names, bool deletes) {
     kw_text name;
-    for (uint64_t end_us = rm.MonotonicMicroseconds() + STEP_US;
-         rm.MonotonicMicroseconds() < end_us && kw_names_pop(names, arena, &name);)
+    for (uint64_t end_us = kw_server_clock_us() + STEP_US;
+         kw_server_clock_us() < end_us && kw_names_pop(names, arena, &name);)
         if (deletes) kw_foreign_unlink(context, name);
     return names->count == 0;
 }

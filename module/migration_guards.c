@@ -10,6 +10,7 @@
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
 #include "module/server/clients.h"
+#include "module/server/clock.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
@@ -88,7 +89,7 @@ static bool is_valkey;
 static kw_slot_set job_slots;
 
 static uint64_t now_ms(void) {
-    return rm.MonotonicMicroseconds() / 1000;
+    return kw_server_clock_us() / 1000;
 }
 
 static bool has_permit(void) {
@@ -128,7 +129,7 @@ static void send_barrier(void) {
     kw_text text = {key, sizeof key - 1};
     for (uint32_t tag = 0; kw_text_slot(text) != state.first_slot; tag++)
         for (int i = 0; i < 3; i++) key[sizeof "keyway:{" - 1 + (size_t)i] = (char)(tag >> 8 * i);
-    state.message.barrier = rm.MonotonicMicroseconds();
+    state.message.barrier = kw_server_clock_us();
     rm.Replicate(kw_context, "SORT_RO", "Abcll", key, text.length, "LIMIT", (long long)state.message.barrier, 0LL);
     (void)kw_call_succeeded(rm.Call(kw_context, "PING", "!"),
                             NULL); /* sends what Replicate() has queued, before the pause */

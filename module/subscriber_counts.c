@@ -24,6 +24,7 @@
 #include "module/lib/slots.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
+#include "module/server/clock.h"
 
 enum { MESSAGE_LISTENERS = 193 };
 enum {
@@ -81,7 +82,7 @@ static size_t shard_channels;
 static uint64_t holds_until_ms; /* the end of the last hold, or 0 afterward */
 
 static uint64_t now_ms(void) {
-    return rm.MonotonicMicroseconds() / 1000;
+    return kw_server_clock_us() / 1000;
 }
 
 /* ---- Handovers */

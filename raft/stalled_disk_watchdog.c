@@ -5,7 +5,6 @@
  * A process that was paused (SIGSTOP) must not be mistaken for a stalled disk. The thread detects that it overslept and
  * restarts the timers of all appends.
  */
-#include <errno.h>
 #include <stdatomic.h>
 #include <string.h>
 #include <time.h>
@@ -20,11 +19,7 @@
 enum { CHECKS_PER_TIMEOUT = 4, EXIT_CODE = 70, LOG_WAIT_MS = 200 };
 
 void kw_disk_watch_init(struct kw_disk_watch *watch) {
-    pthread_condattr_t attr;
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&watch->wake, &attr);
-    pthread_condattr_destroy(&attr);
+    kw_clock_cond_init(&watch->wake);
     pthread_mutex_init(&watch->lock, NULL);
 }
 
@@ -92,9 +87,7 @@ KW_NORETURN static void exit_stalled(uint64_t age_ms, unsigned limit_ms) {
 }
 
 static void sleep_until(struct kw_disk_watch *watch, uint64_t until_ms) {
-    const struct timespec until = {.tv_sec = (time_t)(until_ms / 1000U),
-                                   .tv_nsec = (long)(until_ms % 1000U) * 1000000L};
-    while (!watch->stop && pthread_cond_timedwait(&watch->wake, &watch->lock, &until) != ETIMEDOUT) {
+    while (!watch->stop && kw_clock_cond_wait(&watch->wake, &watch->lock, until_ms)) {
     }
 }
 

@@ -16,6 +16,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/net/bind.h"
 #include "base/net/proxy_protocol.h"
 #include "base/net/stream.h"
@@ -191,7 +192,7 @@ static void on_sweep(uv_timer_t *timer) {
     struct kw_http_server *server = timer->data;
     if (!server->exchanges) uv_timer_stop(timer);
     for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next) {
-        if (uv_now(timer->loop) >= exchange->deadline_ms) exchange_close(exchange);
+        if (kw_clock_loop_ms(timer->loop) >= exchange->deadline_ms) exchange_close(exchange);
     }
 }
 
@@ -294,7 +295,7 @@ static void on_client(void *ctx, int fd, unsigned tag KW_UNUSED, const struct kw
     struct kw_http_server *server = ctx;
     struct kw_http_exchange *exchange = kw_calloc(1, sizeof(*exchange));
     exchange->server = server;
-    exchange->deadline_ms = uv_now(server->sweep.loop) + DEADLINE_MS;
+    exchange->deadline_ms = kw_clock_loop_ms(server->sweep.loop) + DEADLINE_MS;
     exchange->next = server->exchanges;
     server->exchanges = exchange;
     server->refs++;

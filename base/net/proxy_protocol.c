@@ -14,6 +14,7 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
+#include "base/clock.h"
 #include "base/log.h"
 
 /* ---- parsing ---- */
@@ -208,7 +209,7 @@ static void on_timer(uv_timer_t *timer) {
     struct waiter *next;
     for (struct waiter *waiter = TAILQ_FIRST(&reader->waiters); waiter; waiter = next) {
         next = TAILQ_NEXT(waiter, entry);
-        bool expired = uv_now(timer->loop) >= waiter->deadline_ms;
+        bool expired = kw_clock_loop_ms(timer->loop) >= waiter->deadline_ms;
         if (expired || waiter->connection.has_input) check(waiter, expired);
     }
 }
@@ -218,7 +219,8 @@ static void add_waiter(struct kw_proxy_protocol *reader, const struct connection
     uv_loop_t *loop = reader->timer.loop;
     if (reader->waiter_count == WAITING_MAX) check(TAILQ_FIRST(&reader->waiters), true);
     struct waiter *waiter = kw_malloc(sizeof(*waiter));
-    *waiter = (struct waiter){.reader = reader, .connection = *connection, .deadline_ms = uv_now(loop) + TIMEOUT_MS};
+    *waiter = (struct waiter){
+        .reader = reader, .connection = *connection, .deadline_ms = kw_clock_loop_ms(loop) + TIMEOUT_MS};
     if (uv_poll_init(loop, &waiter->poll, connection->fd) != 0) {
         close(connection->fd);
         kw_free(waiter);

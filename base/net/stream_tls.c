@@ -20,6 +20,7 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/net/stream_internal.h"
@@ -273,7 +274,7 @@ static void on_alloc(uv_handle_t *handle KW_UNUSED, size_t suggested KW_UNUSED, 
 }
 
 static bool has_time_left(const struct kw_stream_tls *tls) {
-    return uv_hrtime() / 1000000 < uv_now(tls->timer.loop) + ITERATION_MS;
+    return kw_clock_ms() < kw_clock_loop_ms(tls->timer.loop) + ITERATION_MS;
 }
 
 static void on_turn(uv_timer_t *timer);

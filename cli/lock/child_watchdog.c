@@ -14,9 +14,9 @@
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
-#include <time.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 
@@ -42,9 +42,7 @@ static struct {
 } job = {.terminal_fd = -1};
 
 uint64_t kw_cli_job_now_ms(void) {
-    struct timespec now;
-    (void)clock_gettime(CLOCK_BOOTTIME, &now);
-    return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
+    return kw_clock_with_suspend_ms();
 }
 
 /* A stopped process handles no signal until it continues. */

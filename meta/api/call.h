@@ -121,7 +121,7 @@ struct kw_api_session {
     bool closing;
     bool close_after_reply;      /* reads no more requests; closed when all replies are written */
     bool paused;                 /* reading is paused for backpressure */
-    uint64_t throttled_until_ms; /* uv_now() time; set after a wrong secret, otherwise 0 */
+    uint64_t throttled_until_ms; /* kw_clock_loop_ms() time; set after a wrong secret, otherwise 0 */
     bool held;                   /* the next request waits for all earlier replies */
     /* Input */
     struct kw_request_parse parse;
@@ -136,7 +136,7 @@ struct kw_api_session {
     struct kw_api_watch watch;
     /* relay.c */
     char *proxy_id;          /* owned; the proxy that has registered on this connection, or NULL */
-    uint64_t asked_until_ms; /* uv_now() time until which it may be working on a question */
+    uint64_t asked_until_ms; /* kw_clock_loop_ms() time until which it may be working on a question */
     /* Tagged connections (pending.c) */
     bool tagged;
     uint64_t tag, tag_seed; /* current request's tag; hash of the connection's name */

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/warning.h"
@@ -57,7 +58,7 @@ void kw_api_auth_failed(struct kw_api_session *session) {
                "Authentication failed because the secret is wrong. Further attempts are delayed. If this is your proxy "
                "or keyway-cli, give it the same 'meta-secret' as this node. Otherwise, block the client "
                "with 'bind' or a firewall.");
-    session->throttled_until_ms = uv_now(session->api->loop) + AUTH_DELAY_MS;
+    session->throttled_until_ms = kw_clock_loop_ms(session->api->loop) + AUTH_DELAY_MS;
 }
 
 /* ---- input */
@@ -196,7 +197,7 @@ static bool process_read(struct kw_api_session *session, size_t len) {
 static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_api_session *session = session_of(stream);
     session->api->bytes_in += len;
-    session->last_ms = uv_now(session->api->loop);
+    session->last_ms = kw_clock_loop_ms(session->api->loop);
     if (session->close_after_reply) return;
     bool fits = process_read(session, len);
     if (session->closing) return;
@@ -228,7 +229,7 @@ void kw_api_unthrottle(struct kw_api *api) {
     struct kw_api_session *next;
     for (struct kw_api_session *session = TAILQ_FIRST(&api->sessions); session; session = next) {
         next = TAILQ_NEXT(session, link);
-        if (session->throttled_until_ms == 0 || uv_now(api->loop) < session->throttled_until_ms) continue;
+        if (session->throttled_until_ms == 0 || kw_clock_loop_ms(api->loop) < session->throttled_until_ms) continue;
         session->throttled_until_ms = 0;
         resume_reading(session);
     }
@@ -424,7 +425,7 @@ void kw_api_accept(struct kw_api *api, uv_stream_t *listener, bool tls) {
     session->id = api->next_id++;
     session->resp = 2;
     session->authenticated = !kw_api_needs_secret(api);
-    session->since_ms = session->last_ms = uv_now(api->loop);
+    session->since_ms = session->last_ms = kw_clock_loop_ms(api->loop);
     kw_request_parse_init(&session->parse);
     kw_stream_init(&session->stream, api->loop, &stream_user);
     api->references++;

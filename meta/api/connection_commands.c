@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "meta/api/call.h"
@@ -72,7 +73,7 @@ static void describe(const struct kw_api_session *session, struct kw_str *out) {
     struct sockaddr_storage peer = kw_stream_peer(&session->stream), local = kw_stream_local(&session->stream);
     int fd = kw_stream_fd(&session->stream);
     char peer_text[KW_ADDRESS_TEXT_SIZE], local_text[KW_ADDRESS_TEXT_SIZE];
-    uint64_t now = uv_now(session->api->loop);
+    uint64_t now = kw_clock_loop_ms(session->api->loop);
     kw_address_print((const struct sockaddr *)&peer, peer_text, KW_ADDRESS_TEXT_SIZE);
     kw_address_print((const struct sockaddr *)&local, local_text, KW_ADDRESS_TEXT_SIZE);
     const char *flags = session->no_evict ? "e" : "N";

@@ -5,6 +5,7 @@
 #include "meta/families/commands.h"
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/family_stats.h"
 #include "meta/families/learning.h"
@@ -197,7 +198,8 @@ static void store_counts(struct kw_api *api, const struct kw_arg *args, size_t c
     if (*at) drop_counts(at);
     if (count == 2 || rows >= ROWS_MAX) return;
     struct counts *entry = kw_calloc(1, sizeof(*entry));
-    *entry = (struct counts){state_of(api)->counts, .at_ms = uv_now(api->loop), .families = families_version(api)};
+    *entry =
+        (struct counts){state_of(api)->counts, .at_ms = kw_clock_loop_ms(api->loop), .families = families_version(api)};
     kw_args_add(&entry->sender, args, 2);
     kw_args_add(&entry->values, args + 2, count - 2);
     state_of(api)->counts = entry;
@@ -223,7 +225,7 @@ static void handle_family_counts(struct kw_api_call *call) {
 }
 
 static void expire_counts(struct kw_api *api) {
-    uint64_t now = uv_now(api->loop);
+    uint64_t now = kw_clock_loop_ms(api->loop);
     for (struct counts **at = &state_of(api)->counts; *at;) {
         if (!api->leading || now - (*at)->at_ms > COUNTS_TTL_MS) {
             drop_counts(at);

@@ -1,5 +1,6 @@
 /* Drops the learned families that no client has used for a while, unless they still have keys. */
 
+#include "base/clock.h"
 #include "meta/families/learning_internal.h"
 
 enum {
@@ -12,7 +13,7 @@ void kw_learning_note_use(struct kw_api *api, struct kw_arg name) {
     int index = kw_families_index(families, name);
     if (index >= 0 && kw_families_learned(families, (size_t)index))
         kw_learner_queue(kw_learning_learner(api), kw_families_name(families, (size_t)index))->used_ms =
-            uv_now(api->loop);
+            kw_clock_loop_ms(api->loop);
 }
 
 static struct kw_families *edit_drop(void *ctx, const struct kw_families *from, struct kw_str *text) {
@@ -33,7 +34,7 @@ static void on_dropped(void *ctx, const struct kw_family_outcome *outcome) {
     bool is_final = !kw_learning_job_splits(job, outcome);
     for (size_t i = 0; i < job->count && is_final && job->api->leading; i++) {
         struct kw_queue_state *queue = kw_learner_queue(kw_learning_learner(job->api), job->queues[i].prefix);
-        queue->used_ms = uv_now(job->api->loop);
+        queue->used_ms = kw_clock_loop_ms(job->api->loop);
         queue->last_ms = queue->first_ms = 0;
         if (outcome->status != KW_FAMILY_BUSY) queue->rest_ms = outcome->error ? 4 * queue->rest_ms + 3 * UNUSED_MS : 0;
     }
@@ -47,7 +48,8 @@ void kw_learning_drop_next(struct kw_api *api) {
     for (size_t i = 0; i < kw_families_count(families) && job->count < limit; i++) {
         if (!kw_families_learned(families, i)) continue;
         const struct kw_queue_state *queue = kw_learner_queue(kw_learning_learner(api), kw_families_name(families, i));
-        if (uv_now(api->loop) - queue->used_ms >= UNUSED_MS + queue->rest_ms) job->queues[job->count++] = queue->queue;
+        if (kw_clock_loop_ms(api->loop) - queue->used_ms >= UNUSED_MS + queue->rest_ms)
+            job->queues[job->count++] = queue->queue;
     }
     if (job->count == 0)
         kw_learning_job_free(job);

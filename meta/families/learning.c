@@ -5,6 +5,7 @@
  */
 #include "meta/families/learning.h"
 
+#include "base/clock.h"
 #include "cluster/slot.h"
 #include "meta/families/learning_internal.h"
 
@@ -20,7 +21,7 @@ struct kw_learner *kw_learning_learner(const struct kw_api *api) {
 
 static void update(struct kw_api *api) {
     struct kw_learner_policy policy = kw_learning_policy(api);
-    kw_learner_update(kw_learning_learner(api), &kw_learning_state(api)->sampler, &policy, uv_now(api->loop));
+    kw_learner_update(kw_learning_learner(api), &kw_learning_state(api)->sampler, &policy, kw_clock_loop_ms(api->loop));
 }
 
 /* ---- Reports */

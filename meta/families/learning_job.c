@@ -3,6 +3,7 @@
 #include <stdio.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/log.h"
 #include "cluster/keyspace/family_change.h"
 #include "meta/families/learning_internal.h"
@@ -43,7 +44,7 @@ static void postpone(struct kw_api *api, struct kw_queue_state *queue, const str
     refusal->verdict = verdict;
     refusal->delay_ms = refusal->delay_ms ? 2 * refusal->delay_ms : is_busy ? BUSY_RETRY_MS : REFUSED_RETRY_MS;
     if (refusal->delay_ms > RETRY_MAX_MS) refusal->delay_ms = RETRY_MAX_MS;
-    refusal->until_ms = uv_now(api->loop) + refusal->delay_ms;
+    refusal->until_ms = kw_clock_loop_ms(api->loop) + refusal->delay_ms;
     refusal->keys = is_busy ? 0 : kw_learning_policy(api).keys;
 }
 
@@ -60,7 +61,7 @@ void kw_learning_job_end(void *ctx, const struct kw_family_outcome *outcome) {
     bool is_final = !kw_learning_job_splits(job, outcome);
     for (size_t i = 0; i < job->count && is_final && job->api->leading; i++) {
         struct kw_queue_state *queue = kw_learner_queue(kw_learning_learner(job->api), job->queues[i].prefix);
-        queue->used_ms = uv_now(job->api->loop);
+        queue->used_ms = kw_clock_loop_ms(job->api->loop);
         queue->rest_ms = 0;
         if (!outcome->error)
             queue->refusal = (struct kw_refusal){0};

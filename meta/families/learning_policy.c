@@ -3,6 +3,7 @@
  * they do not, `advise` prevails, and all deny lists apply.
  */
 
+#include "base/clock.h"
 #include "meta/families/learning_internal.h"
 
 enum { POLICY_TTL_MS = 3 * 1000 }; /* how long one proxy's more cautious settings prevail */
@@ -23,7 +24,7 @@ static void add_prefixes(struct kw_str *list, struct kw_arg prefixes) {
 
 void kw_learning_note_policy(struct kw_api *api, const struct kw_arg *mode, const struct kw_arg *deny) {
     struct kw_learning_state *state = kw_learning_state(api);
-    uint64_t now_ms = uv_now(api->loop);
+    uint64_t now_ms = kw_clock_loop_ms(api->loop);
     *(kw_arg_is(mode, "auto") ? &state->auto_until_ms : &state->advise_until_ms) = now_ms + POLICY_TTL_MS;
     if (now_ms >= state->deny_until_ms) {
         kw_str_deinit(&state->deny);
@@ -39,7 +40,7 @@ bool kw_learning_is_automatic(const struct kw_api *api) {
     const struct kw_learning_state *state = kw_learning_state(api);
     struct kw_arg mode =
         setting_of(api, KW_LEARNING_SETTING, state->auto_until_ms > state->advise_until_ms ? "auto" : "");
-    return kw_arg_is(&mode, "auto") && uv_now(api->loop) >= state->advise_until_ms;
+    return kw_arg_is(&mode, "auto") && kw_clock_loop_ms(api->loop) >= state->advise_until_ms;
 }
 
 struct kw_learner_policy kw_learning_policy(struct kw_api *api) {

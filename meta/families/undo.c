@@ -5,6 +5,7 @@
  */
 #include <stdio.h>
 
+#include "base/clock.h"
 #include "cluster/keyspace/family_change.h"
 #include "meta/families/learning_internal.h"
 
@@ -77,7 +78,7 @@ bool kw_learning_undo_next(struct kw_api *api) {
                 kw_learner_queue(kw_learning_learner(api), kw_families_name(families, i));
             bool has_grown =
                 queue->refusal.keys && kw_learning_policy(api).keys > queue->refusal.keys + queue->refusal.keys / 20;
-            if (uv_now(api->loop) < queue->refusal.until_ms && !has_grown) continue;
+            if (kw_clock_loop_ms(api->loop) < queue->refusal.until_ms && !has_grown) continue;
             struct kw_learning_job *job = kw_learning_job_new(api, NULL);
             job->queues[job->count++] = queue->queue;
             job->step = PROBE_SHARE;

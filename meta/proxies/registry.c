@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/table.h"
 #include "cluster/proxies/lease.h"
 #include "meta/failover/failover.h"
@@ -42,7 +43,7 @@ static struct proxy_state *state_get(struct kw_api *api, const void *id, size_t 
     if (state) return state;
     state = kw_calloc(1, sizeof(*state) + len);
     memcpy(state->id, id, len);
-    state->at_ms = uv_now(api->loop);
+    state->at_ms = kw_clock_loop_ms(api->loop);
     kw_table_add(state_table(api), &state->node, state->id, len);
     return state;
 }
@@ -59,7 +60,7 @@ static void prune_states(struct kw_api *api, const struct kw_ptable *registry) {
         struct proxy_state *state = KW_CONTAINER_OF(node, struct proxy_state, node);
         struct kw_ptable_item item;
         next = kw_table_next(state_table(api), node);
-        if (registry && uv_now(api->loop) - state->at_ms < RECENT_MS) continue;
+        if (registry && kw_clock_loop_ms(api->loop) - state->at_ms < RECENT_MS) continue;
         if (registry && kw_ptable_get(registry, node->key, node->len, &item)) continue;
         kw_table_remove(state_table(api), node);
         kw_free(state);
@@ -81,7 +82,7 @@ static void on_tick(struct kw_api *api) {
     if (!api->leading) return;
     const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
     struct kw_ptable_item item;
-    uint64_t cursor = 0, now = uv_now(api->loop);
+    uint64_t cursor = 0, now = kw_clock_loop_ms(api->loop);
     unsigned deletes = 0;
     while (deletes < DELETES_PER_TICK && kw_ptable_next(table, &cursor, &item)) {
         struct proxy_state *state = state_get(api, item.key, item.key_len);
@@ -116,7 +117,8 @@ bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack
     uint64_t cursor = 0;
     while (kw_ptable_next(table, &cursor, &item)) {
         const struct proxy_state *state = state_find(api, item.key, item.key_len);
-        if (!state || (state->acks[ack] < version && uv_now(api->loop) - state->at_ms < recent_ms)) return false;
+        if (!state || (state->acks[ack] < version && kw_clock_loop_ms(api->loop) - state->at_ms < recent_ms))
+            return false;
     }
     return true;
 }
@@ -136,7 +138,7 @@ static void handle_proxy_fenced(struct kw_api_call *call) {
 /* ALIVE id version: the version is that of the proxy's key families. */
 static void handle_proxy_alive(struct kw_api_call *call) {
     if (kw_api_proxy_acknowledge(call, KW_PROXY_LOADED))
-        state_get(call->api, call->args[0].data, call->args[0].len)->at_ms = uv_now(call->api->loop);
+        state_get(call->api, call->args[0].data, call->args[0].len)->at_ms = kw_clock_loop_ms(call->api->loop);
 }
 
 /* ---- PROXIES */
@@ -160,7 +162,7 @@ void kw_api_proxies(struct kw_api_call *call) {
     struct kw_api *api = call->api;
     const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
     struct kw_ptable_item item;
-    uint64_t cursor = 0, now = uv_now(api->loop);
+    uint64_t cursor = 0, now = kw_clock_loop_ms(api->loop);
     kw_str_resp_array(call->out, kw_ptable_count(table));
     while (kw_ptable_next(table, &cursor, &item)) {
         struct kw_arg rest = {item.value, item.value_len};
@@ -223,7 +225,7 @@ static void handle_proxy_register(struct kw_api_call *call) {
         return;
     }
     struct proxy_state *state = state_get(api, id->data, id->len);
-    state->at_ms = uv_now(api->loop);
+    state->at_ms = kw_clock_loop_ms(api->loop);
     state->registered = true;
     bool known = kw_ptable_get(kw_api_table(api, KW_META_PROXIES), id->data, id->len, &item);
     if (known && item.version != state->expired_version && kw_bytes_equal(&encoded, item.value, item.value_len)) {

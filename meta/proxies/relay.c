@@ -7,6 +7,7 @@
  * with its answer, or with null if that did not arrive within ANSWER_MS or was too large.
  */
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "meta/proxies/registry.h"
 #include "meta/state/proxy_record.h"
 
@@ -43,7 +44,7 @@ static struct relay *state_of(const struct kw_api *api) {
 static void push_question(struct kw_api_session *session, const struct question *question, struct target *target) {
     struct kw_str frame = {0};
     target->session_id = session->id;
-    session->asked_until_ms = uv_now(session->api->loop) + ANSWER_MS;
+    session->asked_until_ms = kw_clock_loop_ms(session->api->loop) + ANSWER_MS;
     kw_str_resp_push(&frame, session->resp, 4);
     kw_str_resp_text(&frame, "keyway");
     kw_str_resp_named_int(&frame, "ask", (long long)question->id);
@@ -55,7 +56,8 @@ static void push_question(struct kw_api_session *session, const struct question 
 /* Sends a proxy its oldest unsent question, unless it is still working on another. */
 static void push_next(struct kw_api_session *session) {
     struct question *question;
-    if (!session->proxy_id || !session->watch.active || uv_now(session->api->loop) < session->asked_until_ms) return;
+    if (!session->proxy_id || !session->watch.active || kw_clock_loop_ms(session->api->loop) < session->asked_until_ms)
+        return;
     if (session->head && session->head->streaming) return; /* a push cannot interrupt a reply; on_tick() retries */
     TAILQ_FOREACH(question, &state_of(session->api)->questions, entry) {
         for (size_t i = 0; i < question->target_count; i++) {
@@ -109,7 +111,7 @@ static void handle_proxy_ask(struct kw_api_call *call) {
     }
     question->pending = call->pending = kw_api_pending_new(call->session, &call->args[2], 1);
     question->id = ++state_of(api)->last_id;
-    question->due_ms = uv_now(api->loop) + ANSWER_MS;
+    question->due_ms = kw_clock_loop_ms(api->loop) + ANSWER_MS;
     TAILQ_INSERT_TAIL(&state_of(api)->questions, question, entry);
     push_to_all(api);
 }
@@ -149,7 +151,7 @@ static void complete(struct kw_api *api, struct question *question) {
 }
 
 static void complete_if_ready(struct kw_api *api, struct question *question) {
-    for (size_t i = 0; i < question->target_count && uv_now(api->loop) < question->due_ms; i++) {
+    for (size_t i = 0; i < question->target_count && kw_clock_loop_ms(api->loop) < question->due_ms; i++) {
         if (question->targets[i].state == WAITING && !has_left(api, &question->targets[i])) return;
     }
     complete(api, question);

@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/digest.h"
 #include "base/error.h"
 #include "meta/proxies/registry.h"
@@ -82,7 +83,7 @@ static void complete_flushes(struct kw_api *api, bool all) {
     struct flush **at = &state_of(api)->flushes;
     while (*at) {
         struct flush *one = *at;
-        if (!all && uv_now(api->loop) < one->due_ms &&
+        if (!all && kw_clock_loop_ms(api->loop) < one->due_ms &&
             !kw_api_proxies_acknowledged(api, KW_PROXY_FLUSHED, one->version)) {
             at = &one->next;
             continue;
@@ -102,7 +103,7 @@ static void on_flushed(void *ctx, int code, const struct kw_record_result *resul
         return;
     }
     struct flush *one = kw_malloc(sizeof(*one));
-    *one = (struct flush){state_of(api)->flushes, pending, result->version, uv_now(api->loop) + FLUSH_MS};
+    *one = (struct flush){state_of(api)->flushes, pending, result->version, kw_clock_loop_ms(api->loop) + FLUSH_MS};
     state_of(api)->flushes = one;
     if (api->raft_node) complete_flushes(api, false);
 }
@@ -125,7 +126,7 @@ static void handle_scripts_used(struct kw_api_call *call) {
     if (!kw_api_require_leader(call)) return;
     for (size_t i = 0; i < call->arg_count; i++) {
         if (find_script(call->api, &call->args[i], &item)) {
-            kw_ptable_put(state_of(call->api)->uses, item.key, item.key_len, "", 0, uv_now(call->api->loop));
+            kw_ptable_put(state_of(call->api)->uses, item.key, item.key_len, "", 0, kw_clock_loop_ms(call->api->loop));
         } else {
             kw_api_list_add(&missing, call->args[i].data, call->args[i].len);
         }

@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/resp/json.h"
 #include "cluster/nodes/control_link.h"
 #include "meta/status/status.h"
@@ -76,7 +77,7 @@ static void expire_reports(struct kw_api *api, uint64_t age_ms) {
     struct report *next;
     for (struct report *report = next_report(state_of(api), NULL); report; report = next) {
         next = next_report(state_of(api), report);
-        if (uv_now(api->loop) - report->at_ms >= age_ms) remove_report(state_of(api), report);
+        if (kw_clock_loop_ms(api->loop) - report->at_ms >= age_ms) remove_report(state_of(api), report);
     }
 }
 
@@ -90,7 +91,7 @@ static void store_report(struct kw_api *api, struct kw_arg id, struct kw_arg byt
     all->bytes += size;
     report = kw_calloc(1, sizeof(*report));
     report->is_fetched = is_fetched;
-    report->at_ms = uv_now(api->loop);
+    report->at_ms = kw_clock_loop_ms(api->loop);
     kw_str_append(&report->id, id.data, id.len);
     kw_str_append(&report->bytes, bytes.data, bytes.len);
     kw_table_add(&all->by_proxy, &report->node, report->id.data, id.len);
@@ -131,16 +132,16 @@ static void fetch_from(struct kw_api *api, struct peer *peer, const struct kw_ra
 
 static void poll_proxies(struct kw_api *api) {
     state_of(api)->active = true;
-    if (uv_now(api->loop) - state_of(api)->polled_ms < POLL_INTERVAL_MS) return;
-    state_of(api)->polled_ms = uv_now(api->loop);
+    if (kw_clock_loop_ms(api->loop) - state_of(api)->polled_ms < POLL_INTERVAL_MS) return;
+    state_of(api)->polled_ms = kw_clock_loop_ms(api->loop);
     kw_api_watch_request_reports(api);
 }
 
 void kw_api_reports_refresh(struct kw_api *api) {
     struct kw_raft_node_stats stats;
     poll_proxies(api);
-    if (api->leading || uv_now(api->loop) - state_of(api)->fetched_ms < POLL_INTERVAL_MS) return;
-    state_of(api)->fetched_ms = uv_now(api->loop);
+    if (api->leading || kw_clock_loop_ms(api->loop) - state_of(api)->fetched_ms < POLL_INTERVAL_MS) return;
+    state_of(api)->fetched_ms = kw_clock_loop_ms(api->loop);
     kw_raft_node_stats(api->raft_node, &stats);
     for (unsigned i = 0; i < stats.member_count; i++) {
         if (stats.members[i].peer.id != stats.id)
@@ -149,13 +150,14 @@ void kw_api_reports_refresh(struct kw_api *api) {
 }
 
 const char *kw_api_culprit(const struct kw_api *api) {
-    return uv_now(api->loop) - state_of(api)->culprit.at_ms < CULPRIT_TTL_MS ? state_of(api)->culprit.text : "";
+    bool is_recent = kw_clock_loop_ms(api->loop) - state_of(api)->culprit.at_ms < CULPRIT_TTL_MS;
+    return is_recent ? state_of(api)->culprit.text : "";
 }
 
 /* CULPRIT priority text. A lower priority wins shortly before the warning would expire, so that there is no gap. */
 static void handle_proxy_culprit(struct kw_api_call *call) {
     struct reports *all = state_of(call->api);
-    uint64_t priority, now_ms = uv_now(call->api->loop);
+    uint64_t priority, now_ms = kw_clock_loop_ms(call->api->loop);
     if (!kw_api_parse_u64(call, &call->args[0], &priority)) return;
     if (priority >= all->culprit.priority || now_ms - all->culprit.at_ms > CULPRIT_TTL_MS / 2) {
         snprintf(all->culprit.text, sizeof(all->culprit.text), "%.*s", (int)call->args[1].len, call->args[1].data);
@@ -203,7 +205,8 @@ static void deactivate(struct kw_api *api) {
 
 static void on_tick(struct kw_api *api) {
     expire_reports(api, REPORT_TTL_MS);
-    if (state_of(api)->active && uv_now(api->loop) - state_of(api)->polled_ms > REPORT_TTL_MS) deactivate(api);
+    if (state_of(api)->active && kw_clock_loop_ms(api->loop) - state_of(api)->polled_ms > REPORT_TTL_MS)
+        deactivate(api);
 }
 
 /* clang-format off */

@@ -27,6 +27,7 @@
 #include "module/server/calls.h"
 #include "module/server/catalog.h"
 #include "module/server/clients.h"
+#include "module/server/clock.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
@@ -106,9 +107,9 @@ void kw_filter_enter(void) {
 /* Lets a fenced Redis 7.0 reject commands with a real error code whenever that cannot split a transaction. */
 static void check_for_multi(void) {
     static uint64_t due_us;
-    if (rm.MonotonicMicroseconds() < due_us) return;
+    if (kw_server_clock_us() < due_us) return;
     may_have_multi = kw_client_list_may_have_multi();
-    due_us = rm.MonotonicMicroseconds() + MULTI_CHECK_US;
+    due_us = kw_server_clock_us() + MULTI_CHECK_US;
 }
 
 void kw_filter_on_loop(void) {

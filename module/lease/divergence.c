@@ -19,6 +19,7 @@
 #include "module/lease/lease_file.h"
 #include "module/lease/stop_serving.h"
 #include "module/server/calls.h"
+#include "module/server/clock.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
@@ -95,7 +96,7 @@ void kw_divergence_tick(void) {
 void kw_divergence_on_loading(uint64_t phase) {
     if (phase == RM_LOADING_ENDED && is_copying) {
         (void)has_new_errors(); /* they concern the data that was replaced */
-        if (kw_lease_file->is_diverged) next_repair_us = rm.MonotonicMicroseconds() + REPAIR_INTERVAL_US;
+        if (kw_lease_file->is_diverged) next_repair_us = kw_server_clock_us() + REPAIR_INTERVAL_US;
         if (kw_lease_file->is_diverged) kw_lease_file_save_diverged(false);
         has_left = has_own_writes = false;
     }
@@ -110,7 +111,7 @@ static int own_release(void) {
 }
 
 int kw_divergence_newest_source(void) {
-    return rm.MonotonicMicroseconds() < next_repair_us ? 0 : own_release();
+    return kw_server_clock_us() < next_repair_us ? 0 : own_release();
 }
 
 bool kw_divergence_may_copy(kw_text newest_source) {

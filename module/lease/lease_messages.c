@@ -14,7 +14,6 @@
 
 #include <endian.h>
 #include <string.h>
-#include <time.h>
 
 #include "module/lease/lease_file.h"
 #include "module/lease/orders.h"
@@ -22,6 +21,7 @@
 #include "module/lib/assert.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
+#include "module/server/clock.h"
 #include "module/server/info.h"
 #include "module/server/name_map.h"
 #include "module/server/node_table.h"
@@ -52,13 +52,6 @@ static kw_name_map reported_terms;  /* this node's term at the last report of ea
 static unsigned unleased_takeovers; /* attempts during the running script */
 static bool awaits_grant;           /* the members are from PREPARE, so the first one is the former primary */
 
-/* This clock also counts the time during which the host was suspended. */
-static uint64_t now_ms(void) {
-    struct timespec now;
-    clock_gettime(CLOCK_BOOTTIME, &now);
-    return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000 + 1;
-}
-
 const char *kw_lease_primary_id(void) {
     return rule.order.term ? rule.order.primary.bytes : kw_node_primary_id();
 }
@@ -80,7 +73,7 @@ static void apply_order(void) {
 
 /* Brings the rule up to date with the server, and returns the time. The node's ID is not known while modules load. */
 static uint64_t refresh(void) {
-    uint64_t now = now_ms();
+    uint64_t now = kw_server_clock_with_suspend_ms();
     if (!loaded) {
         uint64_t serial;
         kw_node_id self;

@@ -7,6 +7,7 @@
 
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
+#include "module/server/clock.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
 
@@ -34,8 +35,8 @@ void kw_identity_announce(void) {
 
 static bool refuse(kw_text id, const char *why) {
     static uint64_t logged_us;
-    if (!logged_us || rm.MonotonicMicroseconds() - logged_us >= LOG_INTERVAL_US) {
-        logged_us = rm.MonotonicMicroseconds();
+    if (!logged_us || kw_server_clock_us() - logged_us >= LOG_INTERVAL_US) {
+        logged_us = kw_server_clock_us();
         rm.Log(kw_context, "warning", "Rejecting a replica of node %.*s, %s.", RM_NODE_ID_LENGTH, id.bytes, why);
     }
     return false;

@@ -4,6 +4,7 @@
  * The metadata leader needs this to tell lost writes from unacknowledged ones (meta/failover/measure_lost_writes.c).
  */
 #include "module/lease/lease.h"
+#include "module/server/clock.h"
 #include "module/server/node_table.h"
 
 enum {
@@ -28,7 +29,7 @@ static void sample(uint64_t now_us) {
 }
 
 void kw_stall_on_loop(bool after_sleep) {
-    uint64_t now_us = rm.MonotonicMicroseconds(), before_us = ran_us;
+    uint64_t now_us = kw_server_clock_us(), before_us = ran_us;
     ran_us = now_us;
     if (!kw_node_own_id()[0] || kw_node_primary_id()[0]) return;
     bool is_due = kw_stall_may_have_written || now_us - sampled_us >= QUIET_SAMPLE_US;
@@ -41,5 +42,5 @@ void kw_stall_on_loop(bool after_sleep) {
 void kw_stall_print_info(rm_info_context *info) {
     if (!stall_end_us) return;
     rm.InfoAddFieldLongLong(info, "stall_offset", stall_offset);
-    rm.InfoAddFieldLongLong(info, "stall_ago_ms", (long long)((rm.MonotonicMicroseconds() - stall_end_us) / 1000) + 1);
+    rm.InfoAddFieldLongLong(info, "stall_ago_ms", (long long)((kw_server_clock_us() - stall_end_us) / 1000) + 1);
 }

@@ -8,6 +8,7 @@
 #include "module/mover/queued_commands.h"
 #include "module/server/arguments.h"
 #include "module/server/catalog.h"
+#include "module/server/clock.h"
 #include "module/server/name_map.h"
 
 enum { ATTEMPTS = 3, STABLE_US = 1000 * 1000, ABANDONED_US = 60 * 1000 * 1000 };
@@ -133,12 +134,12 @@ bool kw_followed_start(const kw_follower *owner, kw_list targets) {
     kw_transfer_start(targets);
     kw_queued_note_multi();
     kw_followed_by = owner;
-    used_us = rm.MonotonicMicroseconds();
+    used_us = kw_server_clock_us();
     return true;
 }
 
 void kw_followed_tick(void) {
-    if (kw_followed_by && rm.MonotonicMicroseconds() - used_us > ABANDONED_US) kw_followed_stop();
+    if (kw_followed_by && kw_server_clock_us() - used_us > ABANDONED_US) kw_followed_stop();
 }
 
 void kw_followed_add(kw_text name, kw_text copy, size_t target, long long bytes) {
@@ -265,7 +266,7 @@ static bool is_ready(const followed_key *key, kw_follow_mode mode) {
 
 kw_follow_status kw_followed_read(kw_part *part, kw_text ack, kw_follow_mode mode) {
     kw_follow_status status = {.is_ready = true, .change_cost = (long long)logged_bytes / 2};
-    used_us = rm.MonotonicMicroseconds();
+    used_us = kw_server_clock_us();
     kw_queued_update(mode.closes_multi);
     for (followed_key **link = &keys, *key; (key = *link); part->error.length = part->steps.length = 0) {
         bool stays = read_key(key, part, ack, mode);

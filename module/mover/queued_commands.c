@@ -3,6 +3,7 @@
 
 #include "module/server/calls.h"
 #include "module/server/clients.h"
+#include "module/server/clock.h"
 
 enum { MULTI_MAX_US = 3 * 1000 * 1000 };
 
@@ -37,7 +38,7 @@ void kw_queued_update(bool closes) {
         for (size_t known = 0; known < multis.clients.count; known++) {
             if (!kw_text_equals(current.items[i], multis.clients.items[known])) continue;
             kw_buffer_push(&remaining, current.items[i]);
-            if (closes && rm.MonotonicMicroseconds() - multis.since_us > MULTI_MAX_US) close_client(current.items[i]);
+            if (closes && kw_server_clock_us() - multis.since_us > MULTI_MAX_US) close_client(current.items[i]);
         }
     }
     kw_arena_clear(&multis.arena);
@@ -45,6 +46,6 @@ void kw_queued_update(bool closes) {
     multis.may_exist = current.count > 0;
     multis.clients = remaining.length ? kw_buffer_list(&remaining) : current;
     if (remaining.length) return;
-    multis.since_us = rm.MonotonicMicroseconds();
+    multis.since_us = kw_server_clock_us();
     kw_queued_settled = kw_queued_epoch++ - multis.may_exist;
 }

@@ -5,6 +5,7 @@
 #include "module/lib/resp.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
+#include "module/server/clock.h"
 #include "module/server/node_table.h"
 
 enum { MESSAGE_PART = 194, ID_LENGTH = 24, RESEND_US = 250 * 1000, BYTES_PER_US = 10 };
@@ -173,7 +174,7 @@ bool kw_transfer_has_entries(size_t target) {
 }
 
 void kw_transfer_send(void) {
-    outgoing.sent_us = rm.MonotonicMicroseconds();
+    outgoing.sent_us = kw_server_clock_us();
     for (size_t i = 0; i < outgoing.count; i++) {
         target_state *target = &outgoing.targets[i];
         kw_text message = kw_buffer_contents(&target->message);
@@ -213,7 +214,7 @@ kw_round kw_transfer_advance(kw_text ack) {
         return KW_ROUND_NEW;
     }
     if (outgoing.previous[0] && !kw_text_equals(id_in(ack), text_of(outgoing.previous))) return KW_ROUND_LOST;
-    if (rm.MonotonicMicroseconds() - outgoing.sent_us >= outgoing.resend_us) {
+    if (kw_server_clock_us() - outgoing.sent_us >= outgoing.resend_us) {
         outgoing.resend_us *= 2;
         kw_transfer_send();
     }

@@ -7,6 +7,7 @@
 
 #include "module/lib/resp.h"
 #include "module/server/calls.h"
+#include "module/server/clock.h"
 
 enum { FREQUENT_US = 100 * 1000 };
 
@@ -19,7 +20,7 @@ typedef struct {
 } sections;
 
 void kw_info_expect_frequent_reads(void) {
-    frequent_until_us = rm.MonotonicMicroseconds() + FREQUENT_US;
+    frequent_until_us = kw_server_clock_us() + FREQUENT_US;
 }
 
 /*
@@ -28,7 +29,7 @@ void kw_info_expect_frequent_reads(void) {
  * a script or a load. `second` may be NULL. Without a text, need_section() falls back to the API.
  */
 static sections call_info(const char *first, const char *second) {
-    if (rm.MonotonicMicroseconds() >= frequent_until_us || kw_server_is_busy()) return (sections){0};
+    if (kw_server_clock_us() >= frequent_until_us || kw_server_is_busy()) return (sections){0};
     bool was_calling = kw_is_calling;
     kw_is_calling = true;
     rm_reply *reply = rm.Call(kw_context, "INFO", second ? "cc" : "c", first, second);

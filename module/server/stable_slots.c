@@ -4,6 +4,7 @@
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
 #include "module/server/clients.h"
+#include "module/server/clock.h"
 #include "module/server/node_table.h"
 
 enum {
@@ -25,7 +26,7 @@ bool kw_slot_is_stable(int slot) {
 }
 
 void kw_stable_slots_expire(void) {
-    is_valid = is_valid && rm.MonotonicMicroseconds() - refreshed_us < MAX_AGE_US;
+    is_valid = is_valid && kw_server_clock_us() - refreshed_us < MAX_AGE_US;
 }
 
 void kw_stable_slots_forget(void) {
@@ -87,7 +88,7 @@ void kw_settled_slots_update_soon(void) {
 }
 
 void kw_stable_slots_tick(void) {
-    uint64_t now_us = rm.MonotonicMicroseconds();
+    uint64_t now_us = kw_server_clock_us();
     if (lookups < MIN_LOOKUPS || now_us - refreshed_us < REFRESH_US || kw_server_is_busy()) return;
     is_valid = take_snapshot();
     refreshed_us = now_us;

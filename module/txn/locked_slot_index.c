@@ -16,6 +16,7 @@
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/clients.h"
+#include "module/server/clock.h"
 #include "module/server/info.h"
 
 #define RECORD_PREFIX "keyway:{"
@@ -80,7 +81,7 @@ static void remove_hash(int slot) {
 
 static void add_hash(int slot, kw_text name) {
     KW_MODULE_ASSERT(!kw_locks_in_slot(slot) && !hashes[slot].name);
-    hashes[slot] = (lock_hash){.name = kw_string_new(name), .created_us = rm.MonotonicMicroseconds()};
+    hashes[slot] = (lock_hash){.name = kw_string_new(name), .created_us = kw_server_clock_us()};
     bitmap[slot / 64] |= 1ULL << (slot % 64);
     kw_locked_slots++;
 }
@@ -225,7 +226,7 @@ bool kw_locks_tolerate(int slot, kw_text key, kw_key_use use) {
 
 uint64_t kw_locks_age_ms(int slot) {
     KW_MODULE_ASSERT(kw_locks_in_slot(slot));
-    return (rm.MonotonicMicroseconds() - hashes[slot].created_us) / 1000;
+    return (kw_server_clock_us() - hashes[slot].created_us) / 1000;
 }
 
 bool kw_locks_are_parked(int slot) {

@@ -3,6 +3,7 @@
 
 #include "module/lib/assert.h"
 #include "module/lib/slots.h"
+#include "module/server/clock.h"
 
 enum { MAX_RESERVATION_MS = 1000 };
 
@@ -14,7 +15,7 @@ typedef struct {
 static reservation slot_reservations[2 * KW_SLOTS], node_reservation;
 
 static bool is_older(const reservation *held, uint64_t since_ms) {
-    return held->since_ms < since_ms && held->expires_us > rm.MonotonicMicroseconds();
+    return held->since_ms < since_ms && held->expires_us > kw_server_clock_us();
 }
 
 void kw_reservation_set(int slot, uint64_t since_ms, uint64_t ttl_ms) {
@@ -22,8 +23,7 @@ void kw_reservation_set(int slot, uint64_t since_ms, uint64_t ttl_ms) {
     reservation *held = slot == KW_NO_SLOT ? &node_reservation : &slot_reservations[slot];
     if (ttl_ms > MAX_RESERVATION_MS) ttl_ms = MAX_RESERVATION_MS;
     if (ttl_ms == 0 && held->since_ms == since_ms) held->expires_us = 0;
-    if (ttl_ms > 0 && !is_older(held, since_ms))
-        *held = (reservation){since_ms, rm.MonotonicMicroseconds() + ttl_ms * 1000};
+    if (ttl_ms > 0 && !is_older(held, since_ms)) *held = (reservation){since_ms, kw_server_clock_us() + ttl_ms * 1000};
 }
 
 bool kw_reservation_blocks(int slot, uint64_t since_ms) {

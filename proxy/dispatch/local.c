@@ -1,6 +1,7 @@
 /* Runs the commands that the proxy handles itself. */
 #include "proxy/dispatch/run.h"
 
+#include "base/clock.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
@@ -20,13 +21,13 @@ void kw_command_run(const struct kw_call *call) {
     const struct kw_request *previous = session->pipeline.queue_tail;
     /* These commands take microseconds, so reading the clock is worthwhile only for a low threshold. */
     bool timed = (uint64_t)kw_server_limits(worker->server)->slowlog_slower_us < 1000;
-    uint64_t start_ns = timed ? uv_hrtime() : 0;
+    uint64_t start_us = timed ? kw_clock_us() : 0;
     kw_features.handlers[serving->handler](&local);
     if (!out.len) {
         kw_slowlog_attach_call(&session->pipeline, previous, call->argv, call->argc);
     } else {
         bool failed = out.data[0] == '-';
-        uint64_t total_us = timed ? (uv_hrtime() - start_ns) / 1000 : 0;
+        uint64_t total_us = timed ? kw_clock_us() - start_us : 0;
         if (timed) kw_slowlog_observe_call(&session->pipeline, cmd, call->argv, call->argc, total_us, failed);
         kw_stats_command(&worker->stats, cmd, 0, failed);
         if (failed) kw_stats_error(&worker->stats, out.data, out.len);

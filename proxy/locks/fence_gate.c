@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/request_parser.h"
 #include "base/resp/value_reader.h"
@@ -41,7 +42,7 @@ static void append_gate(struct kw_str *out, const struct kw_arg argv[GATE_ARGC])
 
 void kw_fence_begin_frames(struct kw_str *out, const struct kw_arg *record, const struct kw_arg *token) {
     char seed[24];
-    size_t seed_len = (size_t)snprintf(seed, sizeof(seed), "%llu", (unsigned long long)uv_hrtime());
+    size_t seed_len = (size_t)snprintf(seed, sizeof(seed), "%llu", (unsigned long long)kw_clock_us());
     const struct kw_arg argv[GATE_ARGC] = {
         {"EVAL", 4}, {kw_lua_fence_gate, strlen(kw_lua_fence_gate)},
         {"1", 1},    *record,

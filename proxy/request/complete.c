@@ -6,6 +6,7 @@
 
 #include <string.h>
 
+#include "base/clock.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/slowlog.h"
@@ -89,8 +90,8 @@ static void fail_parent(struct kw_worker *worker, struct kw_request *parent, str
 
 void kw_group_cancel(struct kw_group *group) {
     for (uint32_t i = 0; i < group->part_count; i++) {
-        group->parts[i]->start_us = 0;
-        group->parts[i]->until_us = 1;
+        group->parts[i]->start_us = KW_CLOCK_LONG_AGO;
+        group->parts[i]->until_us = KW_CLOCK_LONG_AGO;
     }
 }
 

@@ -925,7 +925,7 @@ class Cluster:
         is retried because a replica aborts the failover after five seconds without votes, and rejects it while its
         replication link is down.
         """
-        last = self._failovers.get(shard, 0)
+        last = self._failovers.get(shard, float("-inf"))
         wait_until(lambda: time.monotonic() > last + 2.2 * self.node_timeout / 1000, 60, "votes to be allowed again")
         old = self.primary_of(shard)
         replica = wait_until(lambda: self.replicas_of(old), 15, "a replica of shard %d" % shard)[0]

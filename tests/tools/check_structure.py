@@ -14,6 +14,9 @@ MAX_FILES_PER_CYCLE = 12
 MAX_FIELDS_PER_STRUCT = 50
 # These have one field for each configuration directive.
 SETTINGS = re.compile(r"kw_\w*settings")
+# Only these files may read a clock that starts when the host boots. api.h only declares the server's function.
+CLOCK_FILES = ("base/clock.c", "module/server/clock.h", "module/server/api.h")
+RAW_CLOCK = re.compile(r"\b(?:CLOCK_MONOTONIC\w*|CLOCK_BOOTTIME|uv_now|uv_hrtime|uv_clock_gettime|MonotonicMicroseconds)\b")
 
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'""", re.S)
 ATTRIBUTE = re.compile(r"(?:__attribute__\(\(.*?\)\)|KW_PRINTF\(.*?\)) ?")  # these look like function names
@@ -80,6 +83,10 @@ def main():
             if size > limit or (verbose and rank < 8):
                 print(f"{size} {unit} (limit: {limit}): {name}")
             failed |= size > limit
+    for path, code in sources.items():
+        if path not in CLOCK_FILES and (clock := RAW_CLOCK.search(code)):
+            print(f"{path} uses {clock[0]}, which is near 0 after a boot. Use base/clock.h or module/server/clock.h.")
+            failed = True
     assertions, total = sum(code.count("KW_ASSERT(") for code in sources.values()), sum(lines.values())
     too_few = assertions * 1000 < MIN_ASSERTIONS_PER_1000_LINES * total
     if too_few or verbose:

@@ -1,7 +1,9 @@
 /*
- * An LD_PRELOAD library that shifts a program's wall clock for the chaos tests. Every call reads the offset, in
- * seconds, from the file CLOCK_SHIM_FILE. The monotonic clock is unaffected. The library has no state and does not
- * allocate, because an allocator may call it during initialization.
+ * An LD_PRELOAD library that shifts a program's clocks. For the wall clock, every call reads the offset, in seconds,
+ * from the file CLOCK_SHIM_FILE. CLOCK_SHIM_BOOT_S is subtracted from the monotonic clock, as if the host had booted
+ * that many seconds later. The kernel does not see that shift, so timed waits for an absolute time return early.
+ *
+ * The library has no state and does not allocate, because an allocator may call it during initialization.
  */
 #include <fcntl.h>
 #include <stdlib.h>
@@ -22,9 +24,15 @@ static long offset_seconds(void) {
     return strtol(text, NULL, 10);
 }
 
+static long boot_seconds(void) {
+    const char *text = getenv("CLOCK_SHIM_BOOT_S");
+    return text ? strtol(text, NULL, 10) : 0;
+}
+
 int clock_gettime(clockid_t id, struct timespec *out) {
     int result = (int)syscall(SYS_clock_gettime, id, out);
     if (result == 0 && (id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE)) out->tv_sec += offset_seconds();
+    if (result == 0 && (id == CLOCK_MONOTONIC || id == CLOCK_MONOTONIC_COARSE)) out->tv_sec -= boot_seconds();
     return result;
 }
 

@@ -1,6 +1,8 @@
 """WAIT, WAITAOF and `durable` confirm only writes that the current primary has."""
 
+import os
 import signal
+import time
 
 import pytest
 
@@ -10,6 +12,7 @@ from meta_harness import SECRET, MetaCluster, pairs
 from restart_harness import upgrade
 
 NEVER_MS = 600000
+CLOCK_SHIM = harness.bin_path("libclock_shim.so")
 
 
 def is_waiting(node):
@@ -82,6 +85,22 @@ class Unplanned(Base):
         other.ok("SET", "later", 1)
         has_waitaof = harness.server_release() != "redis-7.0"
         self.assert_lost(other("WAITAOF", 0, 0, 0) if has_waitaof else other("WAIT", 0, 0))
+
+    def test_blocked_wait_on_a_host_that_has_just_booted(self):
+        """The proxy cancels the WAIT by making it time out, although the host's uptime is less than request-timeout."""
+        if not os.path.exists(CLOCK_SHIM):
+            self.skipTest("this build cannot preload the clock shim")
+        env = dict(os.environ, LD_PRELOAD=CLOCK_SHIM, CLOCK_SHIM_BOOT_S=str(int(time.monotonic()) - 1))
+        with self.start_proxy(self.DIRECTIVES, env=env).client() as blocked:
+            wait_until(lambda: blocked("SET", "k", "old") == b"OK", 30, "the proxy to find the primary")
+            cut_replication(self.primary, self.replicas)
+            blocked.ok("SET", "k", "new")
+            blocked.cmd("WAIT", 3, 0)
+            wait_until(lambda: is_waiting(self.primary), what="WAIT to block")
+            self.primary.kill()
+            resume_replication(self.replicas)
+            self.replicas[0]("CLUSTER", "FAILOVER", "TAKEOVER")
+            self.assert_lost(blocked.read())
 
 
 class Restarted(Base):
