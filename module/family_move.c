@@ -58,7 +58,7 @@ static struct {
     uint16_t owners[KW_SLOTS];
     size_t node_count, self;
     uint64_t epoch;      /* `changed` may lack the commands of this one */
-    kw_name_map changed; /* to the epoch of the last command that may change the key without an event, or 1 */
+    kw_name_map changed; /* to the epoch of the last write command that has named the key, or 1 */
     kw_name_map watched;
     kw_arena arena;
     kw_text position; /* in `arena`; without bytes at the start of a pass */
@@ -72,17 +72,51 @@ static void note_changed(kw_text name) {
     if (!kw_names_get(&sending.changed, name)) (void)kw_names_set(&sending.changed, name, 1);
 }
 
-/* The commands of streams and modules can write without an event. */
-static void note_command(rm_command *command) {
-    const kw_command_info *info = kw_catalog_find_at(command, 0);
-    bool watches = kw_argument_is(command, 0, "watch");
-    if (!watches && info && (!info->writes || info->is_own || !(info->is_from_module || info->name.bytes[0] == 'x')))
-        return;
-    for (int i = 1; i < rm.CommandFilterArgsCount(command) && !found.is_applying; i++) {
-        kw_text name = kw_argument(command, i);
-        if (kw_families_fate(name, NULL, NULL) == KW_KEY_MOVES)
-            (void)kw_names_set(watches ? &sending.watched : &sending.changed, name, kw_queued_epoch);
+static bool argument_moves(rm_command *command, int position) {
+    return kw_families_fate(kw_argument(command, position), NULL, NULL) == KW_KEY_MOVES;
+}
+
+/* Adds the originals among all of the command's arguments to `names`. */
+static void note_arguments(kw_name_map *names, rm_command *command) {
+    for (int i = 1; i < rm.CommandFilterArgsCount(command); i++)
+        if (argument_moves(command, i)) (void)kw_names_set(names, kw_argument(command, i), kw_queued_epoch);
+}
+
+/*
+ * Marks the originals among the command's keys as changed. A value that only looks like one must not count. A missing
+ * original deletes its copy, which in a forced change can be a client's key that already had the new name.
+ */
+static void note_written_keys(rm_command *command) {
+    int argc = rm.CommandFilterArgsCount(command), first = 1, count = 0;
+    while (first < argc && !argument_moves(command, first)) first++;
+    if (first == argc) return; /* finding a command's keys costs more than testing every argument */
+
+    rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
+    for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i);
+    int *positions = kw_catalog_keys(argv, argc, &count);
+    if (count == KW_UNKNOWN_KEYS) note_arguments(&sending.changed, command);
+    for (int i = 0; positions && i < count; i++) {
+        if (positions[i] < first || positions[i] >= argc || !argument_moves(command, positions[i])) continue;
+        (void)kw_names_set(&sending.changed, kw_argument(command, positions[i]), kw_queued_epoch);
     }
+    if (positions) rm.Free(positions);
+    rm.Free(argv);
+}
+
+/*
+ * Every write command counts as a change, because some send no event, such as XACK and VADD. This includes the calls of
+ * scripts and transactions. The key positions of another module's commands are not trusted.
+ */
+static void note_command(rm_command *command) {
+    if (found.is_applying) return;
+    const kw_command_info *info = kw_catalog_find_at(command, 0);
+    bool may_write = !info || (info->writes && !info->is_own);
+    if (kw_argument_is(command, 0, "watch"))
+        note_arguments(&sending.watched, command);
+    else if (may_write && (!info || info->is_from_module))
+        note_arguments(&sending.changed, command);
+    else if (may_write)
+        note_written_keys(command);
 }
 
 static const kw_follower follower = {note_changed, note_command, LARGE_BYTES};

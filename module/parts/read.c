@@ -84,10 +84,9 @@ static bool can_follow(const kw_value_type *type, kw_text event) {
     return false;
 }
 
-/* Some commands change a stream without an event. */
+/* A write command counts even without an event. XACK, for example, sends none. */
 bool kw_value_follow(kw_part *part, kw_value *value, const kw_changes *changes) {
-    bool may_be_silent = value->type == &kw_stream_type && changes->command_count > 0;
-    if (changes->event_count == 0 && !may_be_silent && !value->is_inexact) return true;
+    if (changes->event_count == 0 && changes->command_count == 0 && !value->is_inexact) return true;
     for (size_t i = 0; i < changes->event_count; i++)
         if (!can_follow(value->type, changes->events[i].name)) return false;
     value->is_complete = false;

@@ -86,8 +86,8 @@ enum {
     RM_USES_RESP3 = 1 << 22
 };
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
-enum { RM_ON_LIST = 1 << 4, RM_ON_ZSET = 1 << 7, RM_ON_LOADED = 1 << 12, RM_ON_NEW = 1 << 14 };
-enum { RM_ON_CHANGE = 0x27fc }; /* every type of value, and generic events, expirations and evictions */
+enum { RM_ON_LIST = 1 << 4, RM_ON_ZSET = 1 << 7, RM_ON_MISS = 1 << 11, RM_ON_LOADED = 1 << 12, RM_ON_NEW = 1 << 14 };
+enum { RM_ON_REDIS_OVERWRITTEN = 1 << 15, RM_ON_REDIS_TYPE_CHANGED = 1 << 16, RM_ON_REDIS_TRIMMED = 1 << 17 };
 enum { RM_NODE_REPLICA = 1 << 2 };
 enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_SHUTDOWN = 5 };
 enum { RM_EVENT_CRON = 8, RM_EVENT_MODULE = 9, RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
@@ -110,6 +110,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, CreateCommand, rm_context *, const char *, rm_command_fn *, const char *, int, int, int)                    \
     X(void *, RegisterCommandFilter, rm_context *, rm_filter_fn *, int)                                                \
     X(int, SubscribeToKeyspaceEvents, rm_context *, int, rm_key_event_fn *)                                            \
+    X(int, GetKeyspaceNotificationFlagsAll, void)                                                                      \
     X(int, GetNotifyKeyspaceEvents, void)                                                                              \
     X(int, NotifyKeyspaceEvent, rm_context *, int, const char *, rm_string *)                                          \
     X(int, SubscribeToServerEvent, rm_context *, rm_event, rm_event_fn *)                                              \

@@ -414,6 +414,7 @@ static rm_cursor *fake_ScanCursorCreate(void) { return fake_Alloc(1); }
 static void fake_ScanCursorDestroy(rm_cursor *cursor) { fake_Free(cursor); }
 static int fake_UnlinkKey(rm_key *key) { return RM_OK; }
 static int fake_SignalModifiedKey(rm_context *c, rm_string *name) { return RM_OK; }
+static int fake_GetKeyspaceNotificationFlagsAll(void) { return 2 * RM_ON_NEW - 1; }
 static int fake_GetNotifyKeyspaceEvents(void) { return RM_ON_EXPIRED; }
 static int fake_NotifyKeyspaceEvent(rm_context *c, int type, const char *event, rm_string *name) { return RM_OK; }
 static int fake_WrongArity(rm_context *c) { return count_reply(0); }

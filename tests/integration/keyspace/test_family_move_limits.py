@@ -2,10 +2,13 @@
 
 import collections
 import contextlib
+import itertools
 import time
 
 import pytest
 
+import command_calls
+import command_specs
 import harness
 import large_keys
 from family_harness import DEL, SET, MovesTest
@@ -152,8 +155,65 @@ class Copies(LimitsTest):
         self.c.ok("MSET", "app:{1}:a", "tagged", "app:2:a", "plain")
         change = self.start_stalled_copy(*SET, "FORCE")
         self.assertRaisesRegex(ReplyError, "can still be canceled", self.meta.leader().keyway, "FAMILY", "CANCEL")
+        self.c.ok("MSET", "other", "app:1:a")  # this value is not a write to a missing original
         self.allow_moves()
         self.assertEqual((change.finish(), self.c("MGET", "app:1:a", "app:2:a")), (b"OK", [b"tagged", b"plain"]))
+
+class EveryWrite(MovesTest):
+    """Runs each write command that the server reports, on keys that have already been copied."""
+
+    # The first two send the key elsewhere. RESTORE drops what the third records, because the fixture's entry is too old.
+    SKIPPED = ("migrate", "move", "xidmprecord")
+    CONTEXTS = {
+        "plain": lambda argv, keys: [argv],
+        "multi": lambda argv, keys: [("MULTI",), argv, ("EXEC",)],
+        "script": lambda argv, keys: [("EVAL", "return redis.call(unpack(ARGV))", len(keys), *keys, *argv)],
+    }
+
+    def prepare_writes(self):
+        """Gives each call its own keys, which sort before those of fill(). Returns the keys and the commands."""
+        with self.cluster.nodes[0].client() as node:
+            specs = [spec for spec in command_specs.Specs(node).callable.values() if spec.keyed and "write" in spec.flags]
+        all_keys, fixtures, writes = [], [], []
+        for spec in (spec for spec in specs if spec.name not in self.SKIPPED and not spec.name.lower().startswith("kw.")):
+            for (number, call), (context, wrap) in itertools.product(enumerate(command_calls.calls_of(spec)), self.CONTEXTS.items()):
+                keys = ["app:0:%s-%d-%s-%d" % (spec.name.lower(), number, context, i) for i in range(command_calls.key_count(call))]
+                fixtures += [argv for i, key in enumerate(keys) for argv in command_calls.on_key(command_calls.fixture_of(spec), key, i)]
+                writes += wrap([keys[int(arg[1:])] if arg.startswith("@") else arg for arg in call], keys)
+                all_keys += keys
+        self.c.pipeline(fixtures)
+        return all_keys, writes
+
+    def contents(self, keys):
+        """A restored vector set has a different DUMP."""
+        types = self.c.pipeline([("TYPE", key) for key in keys])
+        readers = [command_calls.READERS[kind] if kind == b"vectorset" else ["DUMP @"] for kind in types]
+        return {key: self.c.pipeline(command_calls.on_key([*reader, "PEXPIRETIME @"], key)) for key, reader in zip(keys, readers)}
+
+    def test_every_write_reaches_the_copy(self):
+        keys, writes = self.prepare_writes()
+        before = self.contents(keys)
+        self.fill(20000)
+        self.wait_for_replicas()
+        target = self.cluster.owner(harness.slot_of("0"))
+        change = self.start_change(*SET, "FORCE")
+        with self.leader_stopped(lambda: len(target("KEYS", "app:{0}:*")) > len(keys)):
+            self.assertTrue(self.nodes_have("copy"))
+            self.c.pipeline(writes)
+            written = self.contents(keys)
+        self.assertEqual(change.finish(), b"OK")
+        moved = self.contents(keys)
+        self.assertGreater(sum(written[key] != before[key] for key in keys), len(keys) // 3)
+        self.assertEqual([key for key in keys if moved[key] != written[key]], [])
+
+
+class EveryWriteOnRedis88(EveryWrite):
+    """Arrays have their own class of keyspace events, and vector sets change without any event."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.shards = {**cls.shards, "program": harness.newer_server("redis-8.8")}
+        super().setUpClass()
 
 
 class OneDatabase(MovesTest):
