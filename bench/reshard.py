@@ -6,8 +6,8 @@
   database     Migrate a numbered database with a million keys
   leaderboard  Migrate a sorted set with 5 million members
   slot         Migrate one idle slot with 100 keys on the default server
-  scale-in     Empty a shard that has such a sorted set, a stream and a queue, all busy, without atomic migration
-  empty-slots  Migrate 2,048 empty slots without atomic migration
+  scale-in     Empty a shard that has such a sorted set, a stream and a queue, all busy
+  empty-slots  Migrate 2,048 empty slots
   large-commands
                Run RENAME and ZUNIONSTORE on a million members across shards, next to a plain server
   learning     Learn a busy BullMQ queue that has a million finished jobs
@@ -61,6 +61,7 @@ def parse(args):
     parser.add_argument("--size", type=int, default=100, help="Use small values of this many bytes (default: %(default)s)")
     parser.add_argument("--server", default="redis-8.8", help="Use redis-8.8, valkey-9.1 or this server binary, except for cpu and slot (default: %(default)s)")
     parser.add_argument("--baseline", action="store_true", help="Also run commit %s, which is built in build-baseline/ on first use" % BASELINE)
+    parser.add_argument("--atomic", action="store_true", help="Also run keyway-cli with --atomic")
     parser.add_argument("--floor", action="store_true", help="Also run the server's atomic migration with raw commands")
     parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
     options = parser.parse_args(args)
@@ -76,6 +77,7 @@ def parse(args):
 class Keyway:
     name = "Keyway"
     directory = None  # of the proxy and the metadata service
+    options = ()  # of keyway-cli
 
     def __init__(self, cluster, fresh, tag):
         self.cluster, self.fresh, self.tag = cluster, fresh, tag
@@ -98,11 +100,16 @@ class Keyway:
             args = ["reshard", "--only", str(slot), "--from", self.cluster.owner(slot).addr, "--to", self.fresh.addr]
         else:
             args = ["shard", "add", self.fresh.addr]
-        return run_command([harness.bin_path("keyway-cli"), *args, "--meta", ",".join(self.meta.addresses())])
+        return run_command([harness.bin_path("keyway-cli"), *args, *self.options, "--meta", ",".join(self.meta.addresses())])
 
     def close(self):
         self.proxy.stop()
         self.meta.close()
+
+
+class KeywayAtomic(Keyway):
+    name = "Keyway with --atomic"
+    options = ("--atomic",)
 
 
 class Baseline(Keyway):
@@ -341,7 +348,7 @@ def create_row(name, options):
         title = "`shard add` with {:,} keys and no load".format(keys)
         return Row(name, title, harness.redis_server(), [data.SmallKeys(keys, options.size)], ours + [BareMigrate], loaded=False)
     server = chosen_server(options)
-    ours += [BareAtomic] * options.floor
+    ours += [KeywayAtomic] * options.atomic + [BareAtomic] * options.floor
     if name == "keys":
         return Row(name, "`shard add` with {:,} keys".format(keys), server, [data.SmallKeys(keys, options.size)], ours + [RedisCli])
     if name == "mixed":
@@ -411,7 +418,7 @@ def render_row(row, runs):
         cells += [str(sum(run[name] for run in samples)) for name in ("errors", "wrong")] + [str(sum(not run["succeeded"] for run in samples))]
         lines.append("| %s |" % " | ".join(cells))
     lines.append("")
-    for method in sorted(set(medians) & {Keyway.name, Baseline.name}, reverse=True):
+    for method in sorted(set(medians) & {Keyway.name, KeywayAtomic.name, Baseline.name}, reverse=True):
         if RedisCli.name in medians:
             ours, theirs = medians[method], medians[RedisCli.name]
             rebalance_s = theirs["seconds"] - theirs["join_s"]

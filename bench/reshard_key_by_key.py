@@ -1,4 +1,4 @@
-"""The rows `scale-in` and `empty-slots` of `./dev bench reshard`, which never use the servers' atomic migration."""
+"""The rows `scale-in` and `empty-slots` of `./dev bench reshard`."""
 
 import contextlib
 import functools
@@ -15,7 +15,6 @@ import harness
 import measure
 import meta_harness
 import reshard_data as data
-from migration_harness import forbid_atomic_migration
 
 BASELINE = "765f4c56"
 ROWS = ("scale-in", "empty-slots")
@@ -34,7 +33,6 @@ class System(contextlib.ExitStack):
         self.callback(self.cluster.stop)
         self.source = self.cluster.owner(harness.slot_of(BOARD))
         (self.target,) = set(self.cluster.nodes[:2]) - {self.source}
-        forbid_atomic_migration(self.cluster)
 
     def start_proxy(self):
         if not self.bin_dir:

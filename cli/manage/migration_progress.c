@@ -56,6 +56,7 @@ static const redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
         kw_cli_migration_add_arg("AVOID");
         kw_cli_migration_add_arg(avoided.data);
     }
+    if (kw_cli_migration.atomic) kw_cli_migration_add_arg("ATOMIC");
     if (dry_run) kw_cli_migration_add_arg("DRYRUN");
     const redisReply *reply = kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE,
                                                     kw_cli_migration.argv, NULL, kw_cli_migration.count);
@@ -112,6 +113,28 @@ static void plan_report_hold(const redisReply *plan) {
         if (hold[0] == '\0') continue;
         kw_report_progress("The migration will wait, because %s.", hold);
         return;
+    }
+}
+
+/* Returns true if atomic migration is available for a slot that would otherwise make clients wait. */
+static bool plan_gains_from_atomic(const redisReply *plan) {
+    KW_REDIS_FOREACH (leg, plan) {
+        struct kw_slot_set slots = {0};
+        const char *ranges = kw_redis_map_string(leg, "slots");
+        (void)kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges));
+        if (kw_redis_map_int(leg, "supports_atomic", 0) != 0 && kw_cli_size_has_delays(&size, &slots)) return true;
+    }
+    return false;
+}
+
+static void plan_report_atomic(const redisReply *plan) {
+    if (kw_cli_migration.atomic && kw_redis_len(plan) > 0) {
+        kw_report_progress("This plan uses the servers' atomic slot migration, which is experimental. %s",
+                           KW_CLI_ATOMIC_RISKS);
+    } else if (plan_gains_from_atomic(plan)) {
+        kw_report_progress("To avoid these delays, pass --atomic. It uses the servers' atomic slot migration, which is "
+                           "experimental. %s",
+                           KW_CLI_ATOMIC_RISKS);
     }
 }
 
@@ -173,7 +196,10 @@ void kw_cli_migration_describe(struct kw_str *out, const char *text) {
     const char *reason = kw_migration_reason_text(field(text, "auto"));
     if (reason != NULL) kw_str_printf(out, "; started automatically %s", reason);
     const char *fallback = kw_migration_fallback_text(field(text, "fallback"));
-    if (fallback != NULL) kw_str_printf(out, "; key by key, because %s", fallback);
+    if (fallback != NULL)
+        kw_str_printf(out, "; key by key, because %s", fallback);
+    else if (strstr(text, " atomic=yes") != NULL)
+        kw_str_append_text(out, "; atomic (experimental)");
     unsigned long long pace = field(text, "pace");
     if (pace > 0) kw_str_printf(out, "; throttled to %llu%% to protect client latency", pace);
     if (waits != NULL) kw_str_printf(out, "; waiting: %s", waits + strlen(" waits="));
@@ -422,6 +448,7 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
         plan_print(plan);
     if (!cli->json) {
         kw_cli_size_report(&size);
+        plan_report_atomic(plan);
         plan_report_hold(plan);
     }
     if (legs == 0) return kw_cli_migration_report_none(cli);

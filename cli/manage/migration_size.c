@@ -27,6 +27,7 @@ enum {
     NAME_BYTES = 60,
     TIMEOUT_MS = 1000,
     KEYS_PER_MS = 50,       /* the speed of a migration of small keys */
+    ENTRIES_PER_MS = 30,    /* the speed of a copy of a stream, which adds each entry with a command */
     NOTICED_MS = 1000,      /* for an open slot */
     QUEUE_MS = 200,         /* above this, a change of its family pauses a queue for less time */
     BULK_BYTES = 256 << 20, /* half of the default 'proto-max-bulk-len', because sizes are estimates */
@@ -52,18 +53,23 @@ static void add_large_key(struct kw_cli_size *size, const redisReply *key, unsig
     kw_str_deinit(&name);
 }
 
-/* Follows kw_value_type_of() in module/parts/read.c. A key that was just deleted delays no client. */
-static bool is_divisible(redisContext *link, const redisReply *key, bool *needs_commands) {
+/*
+ * Follows kw_value_type_of() in module/parts/read.c. A key that was just deleted delays no client. For a type that the
+ * target rebuilds with commands, sets `commands_ms` to the time that this takes, and otherwise to 0.
+ */
+static bool is_divisible(redisContext *link, const redisReply *key, uint64_t bytes, uint64_t *commands_ms) {
     static const char *const types[] = {"none", "string", "list", "set", "zset", "hash"};
     redisReply *type = kw_cli_link_command(link, "TYPE %b", key->str, (size_t)key->len);
     bool divisible = false;
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) divisible |= kw_redis_text_is(type, types[i]);
+    *commands_ms = kw_redis_text_is(type, "set") ? bytes / KW_MIGRATION_BYTES_PER_MS : 0;
     if (kw_redis_text_is(type, "stream")) {
         redisReply *info = kw_cli_link_command(link, "XINFO STREAM %b", key->str, (size_t)key->len);
         divisible = kw_redis_map_int(info, "iids-tracked", 0) == 0;
+        *commands_ms =
+            bytes / KW_MIGRATION_BYTES_PER_MS + (uint64_t)kw_redis_map_int(info, "length", 0) / ENTRIES_PER_MS;
         freeReplyObject(info);
     }
-    *needs_commands = kw_redis_text_is(type, "set") || kw_redis_text_is(type, "stream");
     freeReplyObject(type);
     return divisible;
 }
@@ -76,16 +82,16 @@ static bool may_delay(const struct kw_cli_size_source *source) {
 static void predict_delays(struct kw_cli_size *size, const struct kw_cli_size_source *source, redisContext *link,
                            const struct sample *sample) {
     struct kw_cli_slot_size *slot = &size->slots[sample->slot];
-    uint64_t divisible_bytes = 0, open_bytes = 0, learned = 0;
+    uint64_t divisible_bytes = 0, open_copy_ms = 0, learned = 0;
     for (size_t i = 0; i < kw_redis_len(sample->keys); i++) {
         uint64_t bytes = sample->bytes[i];
         const redisReply *key = kw_redis_at(sample->keys, i);
-        bool needs_commands;
+        uint64_t commands_ms;
         learned += kw_patterns_has_learned_prefix((struct kw_arg){key->str, key->len});
         if (bytes <= source->large_key_bytes) continue;
-        if (strcmp(source->method, "whole") != 0 && is_divisible(link, key, &needs_commands)) {
+        if (strcmp(source->method, "whole") != 0 && is_divisible(link, key, bytes, &commands_ms)) {
             divisible_bytes += bytes;
-            open_bytes += needs_commands && strcmp(source->method, "parts") != 0 ? bytes : 0;
+            if (strcmp(source->method, "parts") != 0) open_copy_ms += commands_ms;
         } else if (bytes > slot->whole_bytes) {
             slot->whole_bytes = bytes;
         }
@@ -94,7 +100,8 @@ static void predict_delays(struct kw_cli_size *size, const struct kw_cli_size_so
     slot->is_uncertain = link->err != 0 || slot->keys > kw_redis_len(sample->keys);
     slot->open_ms = slot->keys / KEYS_PER_MS + (slot->bytes - divisible_bytes) / KW_MIGRATION_BYTES_PER_MS;
     if (slot->whole_bytes || slot->open_ms >= NOTICED_MS) kw_slot_set_add(&size->disruptive, sample->slot);
-    slot->open_ms += open_bytes / KW_MIGRATION_BYTES_PER_MS;
+    slot->open_ms += open_copy_ms;
+    slot->has_slow_copy = open_copy_ms > 0;
     slot->has_queue = slot->open_ms >= QUEUE_MS && learned > kw_redis_len(sample->keys) / 2;
 }
 
@@ -191,6 +198,15 @@ uint64_t kw_cli_size_bytes(const struct kw_cli_size *size, const struct kw_slot_
     return bytes;
 }
 
+bool kw_cli_size_has_delays(const struct kw_cli_size *size, const struct kw_slot_set *slots) {
+    for (unsigned slot = 0; (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {
+        const struct kw_cli_slot_size *measured = &size->slots[slot];
+        uint64_t wait_ms = measured->has_queue ? 0 : measured->open_ms;
+        if (measured->whole_bytes > 0 || wait_ms >= NOTICED_MS) return true;
+    }
+    return false;
+}
+
 /* Prints the longest delays, and counts the rest. */
 static void report_delays(const struct kw_cli_size *size) {
     struct kw_slot_set left = {0};
@@ -213,12 +229,13 @@ static void report_delays(const struct kw_cli_size *size) {
             kw_report_progress("First raise 'proto-max-bulk-len' and 'client-query-buffer-limit' above that size, and "
                                "'cluster-node-timeout' above that time.");
         if (slot->open_ms >= slot->whole_bytes / KW_MIGRATION_BYTES_PER_MS + NOTICED_MS)
-            kw_report_progress("Slot %u has %llu key%s (%s). %s scripts and multi-key commands may wait for about %s, "
-                               "and fail after 'request-timeout'.",
-                               worst, (unsigned long long)slot->keys, KW_CLI_PLURAL(slot->keys),
-                               KW_CLI_BYTES(slot->bytes),
-                               slot->has_queue ? "Its job queues will move first. If they cannot, its" : "Its",
-                               KW_CLI_TIME((double)slot->open_ms * 1000));
+            kw_report_progress(
+                "Slot %u has %llu key%s (%s)%s. %s scripts and multi-key commands may wait for about %s, "
+                "and fail after 'request-timeout'.",
+                worst, (unsigned long long)slot->keys, KW_CLI_PLURAL(slot->keys), KW_CLI_BYTES(slot->bytes),
+                slot->has_slow_copy ? ", including a large stream or set" : "",
+                slot->has_queue ? "Its job queues will move first. If they cannot, its" : "Its",
+                KW_CLI_TIME((double)slot->open_ms * 1000));
     }
     unsigned others = kw_slot_set_count(&left);
     if (others) kw_report_progress("%u more slot%s will cause shorter delays.", others, KW_CLI_PLURAL(others));

@@ -19,6 +19,7 @@ struct kw_cli_size {
         uint64_t open_ms;     /* how long its scripts wait */
         uint64_t keys;
         bool has_parts, is_uncertain; /* uncertain: an unmeasured key could delay clients */
+        bool has_slow_copy;           /* scripts also wait for the copy of a large stream or set */
         bool has_queue;               /* most of its many keys belong to learned families */
     } slots[KW_SLOT_COUNT];
     struct kw_cli_large_key large_keys[KW_CLI_LARGE_KEYS_MAX]; /* largest first */
@@ -41,5 +42,7 @@ void kw_cli_size_measure(struct kw_cli_size *size, const struct kw_cli_size_sour
 void kw_cli_size_keep(struct kw_cli_size *size, const struct kw_slot_set *slots);
 /* Returns the total of these slots, or of all slots if `slots` is NULL. */
 uint64_t kw_cli_size_bytes(const struct kw_cli_size *size, const struct kw_slot_set *slots);
+/* Returns true if clients will notice the migration of one of these slots, even after its job queues have moved. */
+bool kw_cli_size_has_delays(const struct kw_cli_size *size, const struct kw_slot_set *slots);
 /* Prints the amount of data, and which clients will wait for how long. */
 void kw_cli_size_report(const struct kw_cli_size *size);

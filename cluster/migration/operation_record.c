@@ -1,6 +1,6 @@
 /*
  * Formats, parses and updates migration records: "move STEP total=N moved=N left=N keys=N [cancelled=yes] [paused=yes]
- * [auto=REASON] [fallback=REASON] [id=N] [window=SLOTS] [blocking=BYTES]
+ * [auto=REASON] [atomic=yes] [fallback=REASON] [id=N] [window=SLOTS] [blocking=BYTES]
  * [FROM>TO:SLOTS [also=STEP:BYTES:SLOTS] ...] [why=...]". `also` is the window of a transfer other than the first.
  * `why` is last. Unknown fields are ignored.
  */
@@ -133,7 +133,6 @@ const char *kw_migration_reason_text(uint64_t reason) {
 
 const char *kw_migration_fallback_text(uint64_t fallback) {
     static const char *const texts[KW_FALLBACKS] = {
-        [KW_FALLBACK_AUTOMATIC] = "an automatic migration is too small to be worth a fork",
         [KW_FALLBACK_RELEASE] = "atomic migration is not supported on a node's server release",
         [KW_FALLBACK_UNABLE] = "a primary lacks the module, or denies a command that atomic migration needs",
         [KW_FALLBACK_OPEN_SLOT] = "a primary has a partly migrated slot",
@@ -149,6 +148,7 @@ void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op)
     if (op->cancelled) kw_str_append_text(out, " cancelled=yes");
     if (op->paused) kw_str_append_text(out, " paused=yes");
     if (op->reason) kw_str_printf(out, " auto=%u", (unsigned)op->reason);
+    if (op->atomic) kw_str_append_text(out, " atomic=yes");
     if (op->fallback) kw_str_printf(out, " fallback=%u", (unsigned)op->fallback);
     if (op->id && op->transfer_count) kw_str_printf(out, " id=%u", (unsigned)op->id);
     if (op->window_id && op->step == KW_MIGRATION_ATOMIC) kw_str_printf(out, " window_id=%u", (unsigned)op->window_id);
@@ -206,6 +206,7 @@ static bool parse_field(struct kw_migration_op *op, struct kw_arg field) {
     if (kw_arg_equals(name, "left")) op->skipped = (unsigned)number;
     if (kw_arg_equals(name, "cancelled")) op->cancelled = true;
     if (kw_arg_equals(name, "paused")) op->paused = true;
+    if (kw_arg_equals(name, "atomic")) op->atomic = true;
     if (kw_arg_equals(name, "auto") && kw_migration_reason_text(number)) op->reason = (enum kw_migration_reason)number;
     if (kw_arg_equals(name, "fallback") && kw_migration_fallback_text(number))
         op->fallback = (enum kw_migration_fallback)number;

@@ -43,10 +43,9 @@ enum kw_migration_reason {
 /* Returns a phrase such as "to co-locate ..." if `reason` is an automatic one, and NULL for any other number. */
 const char *kw_migration_reason_text(uint64_t reason);
 
-/* Why a window migrates key by key, and not atomically. The values are stored. */
+/* Why a window migrates key by key, although atomic migration was requested. The values are stored. */
 enum kw_migration_fallback {
     KW_FALLBACK_NONE,
-    KW_FALLBACK_AUTOMATIC,
     KW_FALLBACK_RELEASE,
     KW_FALLBACK_UNABLE,
     KW_FALLBACK_OPEN_SLOT,
@@ -69,6 +68,7 @@ struct kw_migration_transfer {
 struct kw_migration_op {
     enum kw_migration_step step;
     enum kw_migration_reason reason;
+    bool atomic;                         /* the operator has requested the servers' atomic migration */
     enum kw_migration_fallback fallback; /* of the first window that had one */
     bool cancelled;                      /* stop after the current window */
     bool paused;                         /* start no new window until resumed */

@@ -12,7 +12,7 @@
  *
  * A batch of large keys is COPY, COPY ... - LOCK - COPY ... COPY* - SEND* - FORGET* - UNLOCK.
  *
- * If the nodes support atomic migration:
+ * If the operator has requested atomic migration, and the nodes support it:
  *
  *   MEASURE - RECORD atomic - POLL, POLL ... - SETTLE - RECORD ready
  *

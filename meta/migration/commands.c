@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "cluster/migration/rebalance_planner.h"
+#include "cluster/nodes/releases.h"
 #include "cluster/nodes/server_module.h"
 #include "meta/api/call.h"
 #include "meta/failover/failover.h"
@@ -98,16 +99,48 @@ static bool can_start(struct kw_api_call *call, struct plan *plan) {
     return !why;
 }
 
+/* Returns a node that is known to rule out the servers' atomic migration for this transfer, or NULL. */
+static const struct kw_probe *find_atomic_obstacle(const struct kw_api *api, const struct kw_map *map,
+                                                   const struct kw_migration_transfer *transfer) {
+    const char *const primaries[] = {transfer->from, transfer->to};
+    for (size_t i = 0; i < KW_ARRAY_LEN(primaries); i++) {
+        const struct kw_probe *probe = kw_failover_probe(api->failover, primaries[i]);
+        if (probe && probe->info_ms && !probe->info.has_module) return probe;
+    }
+    return kw_atomic_find_unsupported(api->failover, map, transfer->from, transfer->to);
+}
+
+/* Checks that all nodes of the plan support atomic migration. Returns false after writing an error. */
+static bool can_migrate_atomically(struct kw_api_call *call, const struct plan *plan) {
+    for (unsigned i = 0; i < plan->op.transfer_count; i++) {
+        const struct kw_probe *node = find_atomic_obstacle(call->api, plan->map, &plan->op.transfers[i]);
+        if (!node) continue;
+        bool is_valkey = node->info.valkey[0] != '\0';
+        return KW_API_REJECT(call->out,
+                             "ERR cannot use atomic migration, because %s:%u runs %s %s%s. No slots were "
+                             "migrated. " KW_RELEASE_ATOMIC_FIX,
+                             node->host, node->port, is_valkey ? "Valkey" : "Redis",
+                             is_valkey ? node->info.valkey : node->info.redis,
+                             node->info.has_module ? "" : " without the Keyway module");
+    }
+    return true;
+}
+
 /* ---- replies */
 
-/* Returns how large keys will move. An atomic migration can still fall back once the nodes are queried. */
-static const char *expected_method(const struct kw_api *api, const struct kw_map *map,
-                                   const struct kw_migration_transfer *transfer) {
+/* Returns true if the source has the module, and the target is not known to lack it. */
+static bool has_modules(const struct kw_api *api, const struct kw_migration_transfer *transfer) {
     const struct kw_probe *source = kw_failover_probe(api->failover, transfer->from);
     const struct kw_probe *target = kw_failover_probe(api->failover, transfer->to);
-    if (!source || !target || !source->info.has_module || (target->info_ms && !target->info.has_module)) return "whole";
-    if (kw_atomic_is_supported(api->failover, map, transfer->from, transfer->to)) return "atomic";
-    return target->info.valkey[0] ? "some-parts-in-open-slot" : "parts";
+    return source && target && source->info.has_module && (!target->info_ms || target->info.has_module);
+}
+
+/* Returns how large keys will move. An atomic migration can still fall back once the nodes are queried. */
+static const char *expected_method(const struct kw_api *api, const struct plan *plan,
+                                   const struct kw_migration_transfer *transfer) {
+    if (plan->op.atomic) return "atomic";
+    if (!has_modules(api, transfer)) return "whole";
+    return kw_failover_probe(api->failover, transfer->to)->info.valkey[0] ? "some-parts-in-open-slot" : "parts";
 }
 
 static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
@@ -117,14 +150,17 @@ static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
         struct kw_str slots = {0};
         char hold[KW_MIGRATION_HOLD_SIZE];
         kw_slot_set_print(&slots, &transfer->slots);
-        kw_str_resp_map(call->out, call->resp, 7);
+        kw_str_resp_map(call->out, call->resp, 8);
         kw_str_resp_named_text(call->out, "from",
                                kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->from)]).text);
         kw_str_resp_named_text(call->out, "to",
                                kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->to)]).text);
         kw_str_resp_named_int(call->out, "slot_count", kw_slot_set_count(&transfer->slots));
         kw_str_resp_named_text(call->out, "slots", slots.data);
-        kw_str_resp_named_text(call->out, "method", expected_method(call->api, plan->map, transfer));
+        kw_str_resp_named_text(call->out, "method", expected_method(call->api, plan, transfer));
+        kw_str_resp_named_int(call->out, "supports_atomic",
+                              has_modules(call->api, transfer) &&
+                                  !find_atomic_obstacle(call->api, plan->map, transfer));
         kw_str_resp_named_int(call->out, "large_key_bytes",
                               call->api->options.settings->migration.max_block_ms * KW_MIGRATION_BYTES_PER_MS);
         kw_str_resp_named_text(call->out, "hold", kw_migration_find_hold(hold, plan->map, transfer) ? hold : "");
@@ -155,6 +191,7 @@ static void show_or_submit(struct kw_api_call *call, const struct plan *plan) {
                           target->host, target->port, KW_MODULE_FIX);
         return;
     }
+    if (plan->op.atomic && !can_migrate_atomically(call, plan)) return;
     if (plan->dry_run) {
         reply_plan(call, plan);
     } else if (plan->op.transfer_count == 0) {
@@ -201,7 +238,7 @@ static bool parse_weight(struct kw_api_call *call, struct plan *plan, const stru
                          kw_api_echo_len(&args[1]), args[1].data);
 }
 
-/* REBALANCE [WITHOUT node ...] [WEIGHT node weight ...] [AVOID ranges] [DRYRUN] */
+/* REBALANCE [WITHOUT node ...] [WEIGHT node weight ...] [AVOID ranges] [ATOMIC] [DRYRUN] */
 static void handle_rebalance(struct kw_api_call *call) {
     struct plan plan;
     if (!is_new_request(call)) return;
@@ -216,6 +253,8 @@ static void handle_rebalance(struct kw_api_call *call) {
             ok = parse_avoided(call, &plan, &call->args[++i]);
         } else if (kw_arg_is(arg, "dryrun")) {
             plan.dry_run = true;
+        } else if (kw_arg_is(arg, "atomic")) {
+            plan.op.atomic = true;
         } else if (kw_arg_is(arg, "without")) {
             without = true;
         } else if (without) {
@@ -289,7 +328,10 @@ static bool check_direction(struct kw_api_call *call, const struct kw_migration_
     return true;
 }
 
-/* RESHARD (number | SLOTS ranges) FROM node TO node [SLOTS ranges FROM node TO node ...] [AVOID ranges] [DRYRUN] */
+/*
+ * RESHARD (number | SLOTS ranges) FROM node TO node [SLOTS ranges FROM node TO node ...] [AVOID ranges] [ATOMIC]
+ * [DRYRUN]
+ */
 static void handle_reshard(struct kw_api_call *call) {
     enum { COUNT_ARGC = 5, SLOTS_ARGC = 6 };
     struct plan plan;
@@ -305,6 +347,8 @@ static void handle_reshard(struct kw_api_call *call) {
             ok = parse_avoided(call, &plan, &call->args[++i]);
         } else if (kw_arg_is(arg, "dryrun")) {
             plan.dry_run = true;
+        } else if (kw_arg_is(arg, "atomic")) {
+            plan.op.atomic = true;
         } else {
             ok = kw_api_syntax_error(call);
         }
@@ -365,8 +409,8 @@ static const struct kw_api_command commands[] = {
     {"keyway|cancel", 3, KW_API_WRITE, KW_API_RERUN, handle_control, CANCEL, "move", "Cancel the slot migration. Partially migrated slots are completed first."},
     {"keyway|pace", 5, KW_API_WRITE, KW_API_NO_ID, handle_pace, 0, "<p99-us> <quiet-us> <waiting-percent>", "Report a proxy's current and baseline p99 latency and its client wait time, so that the leader can throttle a slot migration."},
     {"keyway|pause", 3, KW_API_WRITE, KW_API_RERUN, handle_control, PAUSE, "move", "Pause the slot migration until KEYWAY RESUME."},
-    {"keyway|rebalance", -2, KW_API_WRITE, KW_API_RERUN, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [AVOID <ranges>] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. AVOID lists slots to choose last. DRYRUN only returns the plan."},
-    {"keyway|reshard", -7, KW_API_WRITE, KW_API_RERUN, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [AVOID <ranges>] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
+    {"keyway|rebalance", -2, KW_API_WRITE, KW_API_RERUN, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [AVOID <ranges>] [ATOMIC] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. AVOID lists slots to choose last. ATOMIC uses the servers' atomic migration, which is experimental and drops the pending entries of trimmed stream messages. DRYRUN only returns the plan."},
+    {"keyway|reshard", -7, KW_API_WRITE, KW_API_RERUN, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [AVOID <ranges>] [ATOMIC] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. ATOMIC uses the servers' atomic migration, which is experimental and drops the pending entries of trimmed stream messages. DRYRUN only returns the plan."},
     {"keyway|resume", 3, KW_API_WRITE, KW_API_RERUN, handle_control, RESUME, "move", "Resume a paused slot migration."},
     {"keyway|together", -4, KW_API_WRITE, KW_API_NO_ID, handle_affinity, 0, "<slot> <anchor> [<has-queue>]", "Report that two slots are often used together, so that the leader can migrate the first to the anchor's shard. The slots of a queue that it is about to learn stay where they are."},
 };

@@ -80,8 +80,8 @@ static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *pee
     /* A large key delays the replies, and a repair reads it from the source. */
     kw_control_link_set_limits(peer->link, COMMAND_TIMEOUT_MS + kw_migration_block_ms(mig->op.large_bytes),
                                REPLY_MAX + (size_t)mig->op.large_bytes);
-    if (peer->lanes[0] || !mig->fallback || mig->op.total < KW_MIGRATION_LANES || !kw_migration_is_valkey(mig, peer))
-        return;
+    if (peer->lanes[0] || kw_atomic_is_chosen(mig)) return;
+    if (mig->op.total < KW_MIGRATION_LANES || !kw_migration_is_valkey(mig, peer)) return;
     for (unsigned i = 0; i < KW_MIGRATION_LANES; i++) peer->lanes[i] = new_link(mig, &map->nodes[index], true);
 }
 
@@ -158,7 +158,7 @@ static bool record_next(struct kw_migration *mig) {
             kw_migration_op_skip(&next, &mig->skipped, mig->why);
             kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next.why);
         }
-        if (mig->fallback && !next.fallback) {
+        if (next.atomic && mig->fallback && !next.fallback) {
             next.fallback = mig->fallback;
             kw_log(KW_LOG_NOTICE, "migration: Keys are migrated individually, because %s.",
                    kw_migration_fallback_text(next.fallback));
@@ -172,7 +172,7 @@ static bool record_next(struct kw_migration *mig) {
         } else if (mig->parts.slot >= 0) {
             kw_migration_op_transition(&next, KW_MIGRATION_STAGING);
         } else {
-            kw_migration_op_transition(&next, mig->fallback ? KW_MIGRATION_OPEN : KW_MIGRATION_ATOMIC);
+            kw_migration_op_transition(&next, kw_atomic_is_chosen(mig) ? KW_MIGRATION_ATOMIC : KW_MIGRATION_OPEN);
         }
         break;
     case KW_MIGRATION_STAGING: end_staging(mig, &next); break;

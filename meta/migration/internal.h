@@ -113,7 +113,7 @@ struct kw_migration {
     bool has_failed_batch;                   /* from BEGIN: a batch was interrupted */
     struct kw_slot_set next_window, skipped; /* from MEASURE: the next window, and the slots to skip */
     unsigned measure_cursor, window_keys;    /* from MEASURE: next slot to measure; keys in the window */
-    enum kw_migration_fallback fallback;     /* from MEASURE: why the servers' atomic migration cannot be used */
+    enum kw_migration_fallback fallback;     /* from MEASURE: why a requested atomic migration cannot be used */
     char why[KW_MIGRATION_WHY_SIZE];
     bool reconnected;                  /* a primary may have restarted since the last evaluation */
     bool confirmed;                    /* the step has achieved its goal, and need not be repeated */

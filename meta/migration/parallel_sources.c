@@ -27,7 +27,7 @@ static bool can_overlap(const struct kw_map *map, const struct kw_migration_tran
 /* ---- admission */
 
 static bool is_atomic(const struct kw_migration *mig) {
-    return mig->op.step == KW_MIGRATION_READY ? !mig->fallback : mig->op.step == KW_MIGRATION_ATOMIC;
+    return mig->op.step == KW_MIGRATION_READY ? kw_atomic_is_chosen(mig) : mig->op.step == KW_MIGRATION_ATOMIC;
 }
 
 /* Returns true if MEASURE has set `fallback`. A reset in the middle of its last call leaves only `measured` set. */
@@ -46,7 +46,7 @@ static bool may_open_window(const struct kw_migration *mig) {
     for (const struct kw_migration *other = mig->migrator->sources; other < mig->migrator->sources + SOURCES; other++) {
         if (other == mig || !is_active(other)) continue;
         if (!can_overlap(kw_migration_map(mig), mig->op.transfers, other->op.transfers)) return false;
-        if (is_atomic(other) || (has_chosen(mig) && !mig->fallback)) return false;
+        if (is_atomic(other) || (has_chosen(mig) && kw_atomic_is_chosen(mig))) return false;
         active++;
     }
     return active == 0 || (active < ACTIVE_MAX && kw_migration_pace(mig->migrator) == 100);

@@ -278,17 +278,23 @@ static void repair_libraries(struct kw_migration *mig) {
 /* ---- choosing atomic migration */
 
 /* The replicas count too, because the job's own commands are replicated. */
-bool kw_atomic_is_supported(struct kw_failover *failover, const struct kw_map *map, const char *from, const char *to) {
-    const struct kw_probe *first = kw_failover_probe(failover, from);
+const struct kw_probe *kw_atomic_find_unsupported(struct kw_failover *failover, const struct kw_map *map,
+                                                  const char *from, const char *to) {
+    const struct kw_probe *first = NULL;
     int source = kw_map_find(map, from), target = kw_map_find(map, to);
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe(failover, map->nodes[i].id);
         int primary = map->nodes[i].primary_index;
         if ((primary != source && primary != target) || !probe || !probe->info_ms) continue;
-        bool same_product = (probe->info.valkey[0] != '\0') == (first && first->info.valkey[0]);
-        if (!same_product || !kw_release_migrates_atomically(&probe->info)) return false;
+        if (!first) first = probe;
+        bool same_product = (probe->info.valkey[0] != '\0') == (first->info.valkey[0] != '\0');
+        if (!same_product || !kw_release_migrates_atomically(&probe->info)) return probe;
     }
-    return true;
+    return NULL;
+}
+
+bool kw_atomic_is_chosen(const struct kw_migration *mig) {
+    return mig->op.atomic && !mig->fallback;
 }
 
 void kw_atomic_keep_imports(struct kw_migration *mig) {
@@ -321,9 +327,10 @@ static void check_subscribers(struct kw_migration *mig) {
 }
 
 void kw_atomic_check(struct kw_migration *mig) {
-    bool is_supported = kw_atomic_is_supported(mig->options.failover, kw_migration_map(mig), mig->from.id, mig->to.id);
-    mig->fallback = is_supported ? KW_FALLBACK_NONE : KW_FALLBACK_RELEASE;
-    if (mig->op.reason != KW_MIGRATION_REQUESTED) fall_back(mig, KW_FALLBACK_AUTOMATIC);
+    mig->fallback = KW_FALLBACK_NONE;
+    if (!mig->op.atomic) return;
+    if (kw_atomic_find_unsupported(mig->options.failover, kw_migration_map(mig), mig->from.id, mig->to.id))
+        fall_back(mig, KW_FALLBACK_RELEASE);
     if (mig->atomic_state.failures >= FAILURES_MAX) fall_back(mig, KW_FALLBACK_FAILURES);
     if (mig->fallback) return;
     send_action(mig, &mig->from, "status", on_ability);
@@ -476,7 +483,7 @@ static bool on_guarded(struct kw_migration *mig, const redisReply *reply) {
 static void start_job(struct kw_migration *mig) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
     if (obstacle_of(&window->source) || obstacle_of(&window->target) ||
-        !kw_atomic_is_supported(mig->options.failover, kw_migration_map(mig), mig->from.id, mig->to.id)) {
+        kw_atomic_find_unsupported(mig->options.failover, kw_migration_map(mig), mig->from.id, mig->to.id)) {
         cancel_job(mig, "a node does not allow it");
     } else if (window->source.busy || window->target.busy) {
         kw_migration_record_stall(mig, false, "a primary is saving a snapshot or migrating other slots");

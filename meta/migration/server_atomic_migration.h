@@ -1,7 +1,10 @@
 /*
  * The servers' own atomic slot migration, on Redis 8.8 and Valkey 9.1 with the module. The source forks, and sends a
  * snapshot of the window and then the later writes. It pauses all writes for the handover, in which the target takes
- * the slots. Clients are not redirected before that, and large keys block neither node. See decision 21.
+ * the slots. Clients are not redirected before that, and large keys block neither node.
+ *
+ * It is experimental, and runs only if the operator requests it, because the servers drop the pending entries of
+ * trimmed stream messages. See decision 21.
  *
  * The functions run as part of a step (internal.h). Loop thread only.
  */
@@ -14,6 +17,7 @@
 struct kw_failover;
 struct kw_map;
 struct kw_migration;
+struct kw_probe;
 
 enum kw_atomic_job_state { KW_JOB_NONE, KW_JOB_RUNNING, KW_JOB_COMMITTED, KW_JOB_FAILED, KW_JOB_STATES };
 
@@ -55,8 +59,14 @@ struct kw_atomic_state {
     struct kw_args libraries, latest; /* owned; the source's function libraries before and after the job */
 };
 
-/* Returns true if the shards of these two primaries run a release with atomic migration. Needs no step. */
-bool kw_atomic_is_supported(struct kw_failover *failover, const struct kw_map *map, const char *from, const char *to);
+/*
+ * Returns a node in the shards of these two primaries whose server release rules out atomic migration, or NULL. A node
+ * that has not responded yet does not count, so each window checks again. Needs no step.
+ */
+const struct kw_probe *kw_atomic_find_unsupported(struct kw_failover *failover, const struct kw_map *map,
+                                                  const char *from, const char *to);
+/* Returns true if the operator has requested atomic migration, and MEASURE has found no reason to fall back. */
+bool kw_atomic_is_chosen(const struct kw_migration *mig);
 /* MEASURE: sets mig->fallback for the next window. Replies to this step may set it later. */
 void kw_atomic_check(struct kw_migration *mig);
 /*

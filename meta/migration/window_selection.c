@@ -55,7 +55,7 @@ void kw_migration_adapt_window(struct kw_migration *mig) {
 /* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
 static unsigned max_slots(const struct kw_migration *mig) {
     unsigned share = (unsigned)mig->options.settings->migration.share_percent;
-    if (!mig->fallback) {
+    if (kw_atomic_is_chosen(mig)) {
         unsigned limit = max_slots_at_once(mig);
         return share * share < limit ? share * share : limit;
     }
@@ -81,7 +81,8 @@ static long long max_atomic_keys(const struct kw_migration *mig) {
 
 /* Returns true if the window is full or has all remaining slots. */
 static bool is_window_complete(const struct kw_migration *mig) {
-    return kw_slot_set_count(&mig->next_window) >= max_slots(mig) || (mig->fallback && mig->window_keys >= KEYS_MAX) ||
+    if (!kw_atomic_is_chosen(mig) && mig->window_keys >= KEYS_MAX) return true;
+    return kw_slot_set_count(&mig->next_window) >= max_slots(mig) ||
            kw_slot_set_next(&mig->op.transfers[0].slots, mig->measure_cursor) == KW_SLOT_COUNT;
 }
 
@@ -174,10 +175,11 @@ void kw_migration_measure(struct kw_migration *mig) {
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_slot_set *slots = &mig->op.transfers[0].slots;
     int from = kw_map_find(map, mig->from.id);
-    unsigned requested = 0, chunk = mig->fallback ? CHUNK_SLOTS : ATOMIC_CHUNK_SLOTS;
+    bool atomic = kw_atomic_is_chosen(mig);
+    unsigned requested = 0, chunk = atomic ? ATOMIC_CHUNK_SLOTS : CHUNK_SLOTS;
     struct kw_node_command call =
-        kw_migration_script(mig, &mig->from, mig->fallback ? kw_lua_migration_measure : kw_lua_migration_count, 0);
-    if (mig->fallback) {
+        kw_migration_script(mig, &mig->from, atomic ? kw_lua_migration_count : kw_lua_migration_measure, 0);
+    if (!atomic) {
         unsigned limit = max_slots(mig), chosen = kw_slot_set_count(&mig->next_window);
         if (chosen + chunk > limit) chunk = chosen < limit ? limit - chosen : 0;
         kw_node_command_number(&call, CHUNK_KEYS);
@@ -196,7 +198,7 @@ void kw_migration_measure(struct kw_migration *mig) {
         }
     }
     if (requested) {
-        kw_migration_send_call(mig, &mig->from, &call, mig->fallback ? on_measured : on_counted);
+        kw_migration_send_call(mig, &mig->from, &call, atomic ? on_counted : on_measured);
     } else {
         kw_node_command_deinit(&call);
         mig->measure_cursor = KW_SLOT_COUNT;

@@ -2,7 +2,7 @@
 """
 Migrate slots with `keyway-cli shard add`, `shard remove`, `reshard` and `rebalance` while clients read, write and scan
 through two proxies. Each migration meets one fault of `./dev chaos failover`, or keyway-cli is killed. On Redis 8.8 and
-Valkey 9.1, atomic and key-by-key migrations alternate. In addition to the checks of that scenario:
+Valkey 9.1, every second migration uses --atomic. In addition to the checks of that scenario:
 
 * After each migration, every key is on exactly one shard and its replicas, with the correct value and expiration time.
 * Large sorted sets, which are copied in parts while clients write to them, keep every member and every increment.
@@ -277,21 +277,14 @@ class Run(failover.Run):
         other = "rebalance" if max(shares) - min(shares) > 1 else "reshard"
         return self.rng.choice(("reshard", other, "remove" if self.has_spares() else "add"))
 
-    def allow_atomic_migration(self, allowed):
-        """Holds until a node restarts, so one migration can also use both kinds."""
-        for node in self.cluster.nodes:
-            node("ACL", "SETUSER", node.user, "+@all")
-        harness.deny_atomic_migration(*([] if allowed else self.cluster.nodes))
-
     def inject_fault(self, name):
         self.migrate_with_fault(self.next_change(), name)
 
     def migrate_with_fault(self, change, fault):
         self.checker.settle()
         atomic = harness.has_atomic_migration() and sum(self.done.values()) % 2 == 0
-        self.allow_atomic_migration(atomic)
-        args = getattr(self, change)()
-        print("%s %s (%s)" % (data.wall_time(), " ".join(args), "atomic" if atomic else "key by key"), flush=True)
+        args = getattr(self, change)() + ["--atomic"] * atomic
+        print("%s %s" % (data.wall_time(), " ".join(args)), flush=True)
         self.checker.fault_free_since = time.monotonic() if fault == "nothing" else None
         work = harness.Worker(self.run_with_retries, args)
         wait_until(lambda: not work.is_alive() or self.meta.leader().keyway("OPS"), COMMAND_TIMEOUT_S, "the migration to start")

@@ -3,7 +3,7 @@
 Migrate one slot repeatedly and inject each fault after each step. gdb stops the metadata leader at the chosen step, so the
 run requires permission to trace processes. The checks are those of `./dev chaos moves`.
 
-On Redis 8.8 and Valkey 9.1 (set KEYWAY_REDIS_SERVER), the servers migrate the slot atomically. gdb then also stops the
+On Redis 8.8 and Valkey 9.1 (set KEYWAY_REDIS_SERVER), the run requests atomic migration. gdb then also stops the
 source or the target in each phase of that migration, while clients write, delete and run cross-slot transactions in the slot.
 Pass --key-by-key to use MIGRATE on these servers too.
 
@@ -206,7 +206,6 @@ class Run(moves.Run):
     def fault_after(self, step, fault):
         """Migrates the slot to the next shard. Returns False if the migration had fewer steps, so no fault was injected."""
         self.checker.settle()
-        self.allow_atomic_migration(self.ATOMIC)
         leader, slot, (how, _, who) = self.meta.leader(), harness.slot_of(TAG), fault.partition("_")
         owner = next(place[2].decode() for first, last, place, *_ in leader.keyway("SLOTS") if first <= slot <= last)
         shards = self.shards()
@@ -219,7 +218,7 @@ class Run(moves.Run):
             try:
                 self.restore_leadership(leader)
                 next(injection)
-                c.cmd("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", owner, "TO", shards[at - 1]["id"])
+                c.cmd("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", owner, "TO", shards[at - 1]["id"], *["ATOMIC"] * self.ATOMIC)
                 try:
                     wait_until(lambda: halt.reached() or leader.log().count("migration: Finished") > finished, 60, "the breakpoint")
                 except harness.WaitTimeout as e:

@@ -81,15 +81,8 @@ def server_release():
 
 
 def has_atomic_migration():
-    """True if Keyway lets redis_server() migrate slots by itself."""
+    """True if Keyway accepts --atomic on redis_server()."""
     return server_release() in RELEASES and RELEASES[server_release()].migrates_atomically
-
-
-def deny_atomic_migration(*nodes):
-    """Makes the metadata service migrate these nodes' slots key by key, until "+@all" is granted again."""
-    command = "migrateslots" if server_release().startswith("valkey") else "migration"
-    for node in nodes if has_atomic_migration() else ():
-        node("ACL", "SETUSER", node.user, "-cluster|" + command)
 
 
 def sanitizer_of(path):

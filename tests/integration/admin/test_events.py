@@ -136,8 +136,7 @@ class Deployment(EventsTest):
             "Redis node %s left the cluster." % third.addr,
         ):
             self.assertIn(text, messages)
-        fallback = "" if harness.has_atomic_migration() else " Keys were migrated individually, because atomic migration is not supported on a node's server release."
-        self.assertIn("The slot migration ended (slots: 4 of 4, keys: 0)." + fallback, messages)
+        self.assertIn("The slot migration ended (slots: 4 of 4, keys: 0).", messages)
         self.assertEqual([e["type"] for e in self.events("--type", "failover") if e["id"] > start], ["failover-started", "failover-completed"])
 
     def test_failovers_are_recorded_once_with_their_cause(self):

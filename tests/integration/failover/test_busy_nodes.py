@@ -13,7 +13,6 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
-from migration_harness import forbid_atomic_migration
 
 
 class BusyNodes(harness.ProxyTest):
@@ -265,7 +264,6 @@ class BusyNodes(harness.ProxyTest):
         self.assertEqual(replies, list(range(1, len(replies) + 1)))
 
     def test_transactions_outlast_a_migration_to_a_shard_whose_replica_hangs(self):
-        forbid_atomic_migration(self.cluster)  # it blocks no client, so it waits for as long as the replica is connected
         self.configure("busy-timeout", 3000)
         (key,) = (key for key in (self.cluster.key(0), self.cluster.key(1)) if self.cluster.owner(harness.slot_of(key)) is not self.primary)
         self.c.ok("SET", key, 0)
@@ -278,7 +276,6 @@ class BusyNodes(harness.ProxyTest):
     def stall_replica(self):
         """Freezes the replica, which stays in the in-sync set. Returns a slot of the other shard that has a key."""
         self.configure("busy-timeout", 600000)
-        forbid_atomic_migration(self.cluster)
         (key,) = (key for key in (self.cluster.key(0), self.cluster.key(1)) if self.cluster.owner(harness.slot_of(key)) is not self.primary)
         self.c.ok("SET", key, 0)
         self.replica.freeze()

@@ -141,18 +141,8 @@ class Requirement(ModuleTest):
 
 
 class Locks(ModuleTest):
-    def test_a_migration_waits_for_locks_or_moves_them(self):
-        self.migrate_locked_slot(*self.start(2, 1)[:2])
-
-    def test_valkey_waits_for_locks_without_atomic_migration(self):
-        if not is_valkey():
-            self.skipTest("only Valkey marks slots outside a script")
+    def test_a_migration_waits_for_locks(self):
         source, target = self.start(2, 1)[:2]
-        harness.deny_atomic_migration(source)
-        self.assertTrue(self.migrate_locked_slot(source, target))
-
-    def migrate_locked_slot(self, source, target):
-        """Returns True if the migration waited for the lock."""
         keys = [self.cluster.key(0, "k", n) for n in range(2)]
         slots = [slot_of(key) for key in keys]
         for key in keys:
@@ -166,26 +156,17 @@ class Locks(ModuleTest):
         def waits():
             return any("holds a lock" in pairs(op)["detail"] for op in self.meta.leader().keyway("OPS"))
 
-        # Newer servers migrate the slots atomically, and the lock with them.
-        wait_until(lambda: waits() or not self.meta.leader().keyway("OPS"), 30, "the migration to wait or finish")
-        waited = bool(self.meta.leader().keyway("OPS"))
-        if waited:
-            self.assertNotIn(b"->-", source("CLUSTER", "NODES"), "no slot of the window is marked")
-            self.assertEqual(owners(), [0, 0])
-            unlock(source, keys[1])
-            wait_until(lambda: not self.meta.leader().keyway("OPS"), 30, "the migration to finish")
-        else:
-            with target.client() as client:
-                self.assertIn("LOCKED", client("GET", keys[1]).text)
-            unlock(target, keys[1])
+        wait_until(waits, 30, "the migration to wait")
+        self.assertNotIn(b"->-", source("CLUSTER", "NODES"), "no slot of the window is marked")
+        self.assertEqual(owners(), [0, 0])
+        unlock(source, keys[1])
+        wait_until(lambda: not self.meta.leader().keyway("OPS"), 30, "the migration to finish")
         self.assertEqual([target("GET", key) for key in keys], [b"value"] * 2)
         self.assertEqual((source("DBSIZE"), target("DBSIZE")), (0, 2))
-        return waited
 
     def start_with_window(self):
         """Sets up a key-by-key migration. Returns the source, the target and a key in each of three source slots."""
         source, target = self.start(2, 1)[:2]
-        harness.deny_atomic_migration(source, *self.cluster.replicas_of(source))
         keys = [self.cluster.key(0, "k", n) for n in range(3)]
         for key in keys:
             source("SET", key, "value")

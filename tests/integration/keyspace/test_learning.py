@@ -234,8 +234,7 @@ class Large(QueueTest):
         source, target = sorted(self.nodes, key=lambda node: -node("DBSIZE"))[:2]
         slot = harness.slot_of(source("KEYS", LEARNED + "bull:mail:wait")[0])
         self.assertSuccess(self.cli("reshard", "--only", "%d-%d" % (slot, slot), "--from", source.addr, "--to", target.addr))
-        if not harness.has_atomic_migration():
-            self.assertRegex(self.events(), r"Relocated the job queues of slot %d\. Moved 3\d{4} keys" % slot)
+        self.assertRegex(self.events(), r"Relocated the job queues of slot %d\. Moved 3\d{4} keys" % slot)
         self.assertEqual(len(target("KEYS", LEARNED + "bull:mail:done-*")), 30000)
 
         self.assertSuccess(self.cli("families", "del", "bull:mail", *self.proxy_option(), meta=False))

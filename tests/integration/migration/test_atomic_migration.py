@@ -61,7 +61,13 @@ class AtomicTest(unittest.TestCase):
         return client
 
     def begin(self, slot=None):
-        self.meta.leader().keyway("RESHARD", "SLOTS", self.slot if slot is None else slot, "FROM", self.source.id, "TO", self.target.id)
+        self.meta.leader().keyway("RESHARD", "SLOTS", self.slot if slot is None else slot, "FROM", self.source.id, "TO", self.target.id, "ATOMIC")
+
+    def reshard(self, *options):
+        """Runs `keyway-cli reshard` for the slot. Returns its output on one line."""
+        argv = [harness.bin_path("keyway-cli"), "reshard", "--only", str(self.slot), "--from", self.source.addr, "--to", self.target.addr]
+        argv += [*options, "--meta", ",".join(self.meta.addresses())]
+        return " ".join(subprocess.check_output(argv, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, text=True).split())
 
     def detail(self):
         return " ".join(pairs(op)["detail"] for op in self.meta.leader().keyway("OPS"))
@@ -659,6 +665,51 @@ class Faults:
 
 
 class Contents:
+    def test_default_keeps_the_pending_entries_of_a_trimmed_stream(self):
+        """The servers' atomic migration would keep only 40 of the 100. Redis keeps all in a short stream."""
+        self.start()
+        self.c.pipeline([("XADD", self.tag, "%d-1" % n, "job", n) for n in range(1, 1101)])
+        self.c.ok("XGROUP", "CREATE", self.tag, "workers", 0)
+        self.c.ok("XREADGROUP", "GROUP", "workers", "first", "COUNT", 100, "STREAMS", self.tag, ">")
+        self.c.ok("XTRIM", self.tag, "MAXLEN", 1040)
+        output = self.reshard()
+        self.finish()
+        self.assertNotRegex(output, "atomic|individually")
+        self.assertEqual((self.jobs(self.source), self.jobs(self.target)), ([], []))
+        self.assertEqual(self.c("XPENDING", self.tag, "workers"), [100, b"1-1", b"100-1", [[b"first", b"100"]]])
+
+    def test_plan_suggests_the_option_only_if_clients_would_wait(self):
+        """Valkey copies a stream while its slot is open, and Redis before that."""
+        self.start()
+        for first in range(0, 100000, 1000):
+            self.c.pipeline([("XADD", self.tag, "*", "job", n) for n in range(first, first + 1000)])
+        risks = "which is experimental. It drops the pending entries of trimmed or deleted stream messages"
+        plan = self.reshard("--dry-run")
+        if self.is_valkey:
+            self.assertRegex(plan, r"Slot %d .* including a large stream.* may wait for about \d\.\ds.* pass --atomic.*%s" % (self.slot, risks))
+        else:
+            self.assertNotIn("atomic", plan)
+        output = self.reshard("--atomic")
+        self.assertIn(risks, output)
+        self.assertNotRegex(output, "may wait|pass --atomic")
+        self.finish()
+        self.assert_moved_atomically(self.target)
+
+    def test_new_leader_keeps_the_option(self):
+        """With this 'move-share', each window has one slot, so the new leader chooses the method of the second."""
+        self.start(meta_nodes=3)
+        self.meta.leader()("CONFIG", "SET", "move-share", 1)
+        self.delay_handover(True)
+        self.begin("%d-%d" % (self.slot, self.slot + 1))
+        self.wait_before_handover()
+        self.assertIn(" window=%d " % self.slot, self.detail())
+        self.meta.leader().kill()
+        self.meta.wait_leader()
+        self.delay_handover(False)
+        self.finish(moved=2)
+        self.assert_moved_atomically(self.target)
+        self.assertEqual(self.target.calls("cluster|setslot"), 0)
+
     def test_key_family_does_not_prevent_it(self):
         """Each primary writes its own ID into its copy of the families, which a Redis snapshot includes."""
         self.start()
@@ -755,7 +806,7 @@ class Contents:
         self.assert_moved_atomically(self.target)
         return max(waits)
 
-    def test_large_slots_need_no_option(self):
+    def test_large_slots(self):
         self.move_large_slots(51000, 30000)
 
 
@@ -824,7 +875,7 @@ class OnRedis(Contents, AtomicTest):
         """Redis takes a node that claims exactly the slots of another for its successor, and makes that one its replica."""
         self.start()
         third = self.cluster.nodes[2]
-        self.meta.leader().keyway("RESHARD", "SLOTS", "5461-10921", "FROM", self.target.id, "TO", third.id)
+        self.meta.leader().keyway("RESHARD", "SLOTS", "5461-10921", "FROM", self.target.id, "TO", third.id, "ATOMIC")
         self.finish(moved=5461)
         self.begin("0-5460")
         self.finish(moved=5461)
@@ -838,17 +889,16 @@ class OnRedis(Contents, AtomicTest):
         self.start()
         third = self.cluster.nodes[2]
         others = ",".join("%d-%d" % (first, last) for first, last in ((0, self.slot - 1), (self.slot + 1, 5460)) if first <= last)
-        self.meta.leader().keyway("RESHARD", "SLOTS", "5461-10921", "FROM", self.target.id, "TO", third.id, "SLOTS", others, "FROM", self.source.id, "TO", third.id)
+        self.meta.leader().keyway("RESHARD", "SLOTS", "5461-10921", "FROM", self.target.id, "TO", third.id, "SLOTS", others, "FROM", self.source.id, "TO", third.id, "ATOMIC")
         self.finish(moved=10921)
         self.begin()
         self.finish()
 
-    def test_keys_move_individually_from_a_source_without_the_module(self):
+    def test_source_without_the_module_is_rejected(self):
         self.start(source_has_module=False)
-        self.begin()
-        self.finish()
-        self.assertEqual(self.jobs(self.target), [])
-        self.assert_fell_back("a primary lacks the module")
+        with self.meta.leader().raw() as c:
+            reply = c("KEYWAY", "RESHARD", "SLOTS", self.slot, "FROM", self.source.id, "TO", self.target.id, "ATOMIC")
+        self.assertRegex(reply.text, r"because %s runs Redis 8\.8\.\d+ without the Keyway module" % self.source.addr)
 
 
 class OnValkey(Contents, AtomicTest):

@@ -10,7 +10,7 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
-from migration_harness import forbid_atomic_migration, reserved, set_gossip
+from migration_harness import reserved, set_gossip
 from notifications import Subscriber
 
 
@@ -32,7 +32,6 @@ class FailedBatches(harness.ProxyTest):
         self.slot, self.names = harness.slot_of(tag), [b"{%s}ok%d" % (tag.encode(), i) for i in range(count)]
         self.source = self.cluster.owner(self.slot)
         self.target = next(node for node in map(self.cluster.primary_of, range(2)) if node is not self.source)
-        forbid_atomic_migration(self.cluster)
         self.c = self.client()
         self.c.ok("MSET", *(arg for name in self.names for arg in (name, "old")))
         for node in (self.source, self.target):
@@ -298,7 +297,6 @@ class WithoutModule(harness.ProxyTest):
         wait_until(lambda: all(b"cluster_state:ok" in node("CLUSTER", "INFO") for node in self.cluster.nodes), 30, "the restart")
         meta = MetaCluster(1, LONG_TIMEOUTS)
         self.addCleanup(meta.close)
-        forbid_atomic_migration(self.cluster)
         source, target = map(self.cluster.primary_of, range(2))
         meta.leader().keyway("ATTACH", source("CLUSTER", "NODES"))
         names = [self.cluster.key(0, "plain", n) for n in range(40)]

@@ -6,7 +6,7 @@ import signal
 import harness
 from harness import encode, lock_hash, slot_of, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
-from migration_harness import forbid_atomic_migration, reserved
+from migration_harness import reserved
 
 SLOT = 6232  # of database 3
 TAG = next(tag for tag in ("{%d}" % n for n in itertools.count()) if slot_of(tag) == SLOT)
@@ -33,6 +33,7 @@ class FlushTest(harness.ProxyTest):
     """Each move takes SLOT from its owner to the other shard."""
 
     SERVER = None
+    RESHARD_OPTIONS = ()
     HAS_META = True
 
     @classmethod
@@ -79,7 +80,7 @@ class FlushTest(harness.ProxyTest):
         return move
 
     def begin(self):
-        self.meta.leader().keyway("RESHARD", "SLOTS", SLOT, "FROM", self.source.id, "TO", self.target.id)
+        self.meta.leader().keyway("RESHARD", "SLOTS", SLOT, "FROM", self.source.id, "TO", self.target.id, *self.RESHARD_OPTIONS)
 
     def finish(self):
         wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration to finish")
@@ -154,7 +155,6 @@ class WithoutModule(ByAnotherTool):
 
 class KeyByKey(FlushTest):
     def setUp(self):
-        forbid_atomic_migration(self.cluster)
         self.addCleanup(self.meta.leader(), "CONFIG", "SET", "move-share", 80)
 
     def test_between_batches(self):
@@ -236,7 +236,6 @@ class NewShard(FlushTest):
         wait_until(self.cluster.all_met, 30, "the nodes to meet")
         wait_until(lambda: b"cluster_state:ok" in node("CLUSTER", "INFO"), 30, "the new node to serve")
         wait_until(lambda: node.id in str(self.meta.leader().keyway("NODES")), 30, "the leader to know the new node")
-        forbid_atomic_migration(self.cluster)
         self.fill()
         self.move_half()
         self.assert_ok(self.send(2, [("FLUSHDB",)]))
@@ -252,6 +251,7 @@ class NewShard(FlushTest):
 
 class AtomicOnRedis(FlushTest):
     SERVER = "redis-8.8"
+    RESHARD_OPTIONS = ("ATOMIC",)
 
     def test_slot_moves_to_a_shard_that_has_flushed(self):
         self.fill()

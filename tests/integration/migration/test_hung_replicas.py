@@ -5,7 +5,7 @@ import shutil
 import harness
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, MetaCluster
-from migration_harness import forbid_atomic_migration, reserved
+from migration_harness import reserved
 
 
 class HungReplicas(harness.ProxyTest):
@@ -25,7 +25,6 @@ class HungReplicas(harness.ProxyTest):
         self.addCleanup(cluster.stop)
         meta = MetaCluster(1, {**LONG_TIMEOUTS, "busy-timeout": 600000, "move-together-for": 0})
         self.addCleanup(meta.close)
-        forbid_atomic_migration(cluster)
         meta.attach(cluster)
         meta.wait_in_sync()
         source, target, primary = map(cluster.primary_of, (0, 1, shard))

@@ -9,7 +9,6 @@ import harness
 import large_keys
 from harness import wait_until
 from meta_harness import SECRET, MetaCluster
-from migration_harness import forbid_atomic_migration
 
 TAG, SIZE = "{b}", 20000  # on the first shard
 SLOT = harness.slot_of(TAG)
@@ -40,7 +39,6 @@ class Base(harness.ProxyTest):
         self.c, self.plain, self.values = self.client(), server.client(), []
         self.addCleanup(self.plain.close)
         self.source, self.target = self.cluster.nodes[:2]
-        forbid_atomic_migration(self.cluster)
         self.meta.wait_in_sync()
 
     def both(self, *commands):

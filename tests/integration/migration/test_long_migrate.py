@@ -10,7 +10,6 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import FROZEN_IS_LOST, LONG_TIMEOUTS, SECRET, MetaCluster
-from migration_harness import forbid_atomic_migration
 
 DOWN_AFTER_MS = 400
 MEMBERS, FILL_S = 1500000, 20  # a slow host stops early, and also needs longer to migrate each member
@@ -68,7 +67,6 @@ class LongMigrate(harness.ProxyTest):
         (replica,) = self.cluster.replicas_of(source)
         wait_until(lambda: replica("DBSIZE") == 1 and replica.info("replication")["slave_repl_offset"] == source.info("replication")["master_repl_offset"], 60, "the replica")
         source("SLOWLOG", "RESET")
-        forbid_atomic_migration(self.cluster)
         self.leader.keyway("RESHARD", "SLOTS", harness.slot_of(key), "FROM", source.id, "TO", target.id)
         wait_until(lambda: " blocking=" in self.record(), 60, "the key's size to be recorded")
         self.leader("CONFIG", "SET", "down-after", DOWN_AFTER_MS)

@@ -623,7 +623,7 @@ class Migration(harness.ProxyTest):
                 self.assertEqual(self.migrate_slot(harness.slot_of("events"))[::2], (0, ""))
             stop.set()
             writer.finish()
-            self.assertEqual(c("DEL", *expiring), 0)  # an atomic migration moves expired keys too
+            self.assertEqual(c("DEL", *expiring), 0)
             messages = [subscriber.drain(self.cluster.nodes) for subscriber in (by_key, by_event)]
         expected.update((name, b"expired") for name in expiring)
         keyspace = [(channel[15:], event) for *_, channel, event in messages[0] if not channel.startswith(b"__keyevent@")]
@@ -639,19 +639,37 @@ class Migration(harness.ProxyTest):
         c, slot = self.client(), harness.slot_of("huge")
         c.ok("SET", "huge", os.urandom(5 << 20))
         before = sum(node.calls("cluster|setslot") for node in self.cluster.nodes)
-        self.assertEqual(self.migrate_slot(slot)[::2], (0, ""))
+        self.assertEqual(self.migrate_slot(slot, "--atomic")[::2], (0, ""))
         self.assertEqual(sum(node.calls("cluster|setslot") for node in self.cluster.nodes), before)
         self.assertEqual(c.pipeline([("STRLEN", "huge"), ("SET", "huge", "small")]), [5 << 20, b"OK"])
         for node in self.cluster.nodes:  # falls back to key-by-key migration
-            harness.deny_atomic_migration(node)
+            node("ACL", "SETUSER", node.user, "-cluster|migrateslots" if harness.server_release().startswith("valkey") else "-cluster|migration")
             self.addCleanup(node, "ACL", "SETUSER", node.user, "+@all")
-        self.assertEqual(self.migrate_slot(slot)[::2], (0, ""))
+        code, out, err = self.migrate_slot(slot, "--atomic")
+        self.assertEqual((code, err), (0, ""))
+        self.assertIn("Keys were migrated individually", out)
         self.assertEqual(c("GETDEL", "huge"), b"small")
         self.check_integrity()
 
-    def test_plan_announces_the_delay_of_a_large_database(self):
+    def test_atomic_option_is_rejected_on_an_older_server(self):
         if harness.has_atomic_migration():
-            self.skipTest("atomic migration delays no scripts")
+            self.skipTest("the server has atomic migration")
+        spare = harness.Server(config=self.cluster.nodes[0].config, cluster=True).start()
+        self.addCleanup(spare.kill)
+        before, shard = self.meta.leader().keyway("SLOTS"), self.primaries()[0]["address"]
+        unsupported = r"cannot use atomic migration, because \S+ runs (Redis|Valkey) \d+\.\d+\.\d+\. No slots were migrated\."
+        for (code, _, err), expected in (
+            (self.migrate_slot(0, "--atomic"), unsupported),
+            (self.cli("rebalance", "--weights", shard + "=2", "--atomic", "--dry-run"), unsupported),
+            (self.cli("shard", "remove", shard, "--atomic"), unsupported),
+            (self.cli("shard", "add", spare.addr, "--atomic"), r"does not support atomic migration\. Nothing was changed\."),
+        ):
+            self.assertEqual(code, 1)
+            self.assertRegex(" ".join(err.split()), expected + " Omit --atomic")
+        self.assertEqual(self.meta.leader().keyway("SLOTS"), before)
+        self.assertNotIn(spare.addr, str(self.meta.leader().keyway("NODES")))
+
+    def test_plan_announces_the_delay_of_a_large_database(self):
         c = self.client()
         c.ok("SELECT", 3)
         for first in range(0, 51000, 1000):
@@ -659,6 +677,7 @@ class Migration(harness.ProxyTest):
         code, out, err = self.migrate_slot(6232)
         self.assertEqual((code, err), (0, ""))
         self.assertRegex(out, r"(?s)Slot 6232 has 51\d+ keys .* may wait for about 1\.\ds.*Started")
+        self.assertEqual("--atomic" in out, harness.has_atomic_migration())
         self.assertEqual(c.ok("MGET", *range(51000)), [b"%d" % i for i in range(51000)])
         c.ok("FLUSHDB")
         self.check_integrity()
@@ -680,9 +699,6 @@ class Migration(harness.ProxyTest):
     def survive(self, kill):
         writers = Writers(self.proxy, allow_indoubt=True)
         self.addCleanup(writers.stop)
-        for node in self.meta.running() if harness.has_atomic_migration() else ():  # one job would move all slots
-            self.addCleanup(lambda node=node: node.alive() and node("CONFIG", "SET", "move-share", 80))
-            node("CONFIG", "SET", "move-share", 15)
         source, target = self.start_migration(2000)
         kill(source, target)
         result, text = self.wait_finished()

@@ -6,7 +6,6 @@ import threading
 import harness
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, MetaCluster
-from migration_harness import forbid_atomic_migration
 
 STALL_S = 0.25  # a command waits for up to two of them
 
@@ -25,7 +24,6 @@ class BusyNodes(harness.ProxyTest):
     def migrate_while_busy(self, tag, is_busy, stalls=(STALL_S,)):
         meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0})
         self.addCleanup(meta.close)
-        forbid_atomic_migration(self.cluster)
         meta.attach(self.cluster)
         slot, names = harness.slot_of(tag), ["{%s}%d" % (tag, i) for i in range(5)]
         source = self.cluster.owner(slot)

@@ -11,7 +11,6 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
-from migration_harness import forbid_atomic_migration
 
 KEYS = ["{a}%d" % i for i in range(5000)]
 MEET = 2  # a type of message on the cluster bus
@@ -93,7 +92,6 @@ class Base(unittest.TestCase):
         self.primary("CLUSTER", "BUMPEPOCH")  # as `shard add` does
         for node in self.replicas:
             node("CLUSTER", "REPLICATE", self.primary.id)
-        forbid_atomic_migration(self.cluster)
         self.meta = MetaCluster(1, {"move-share": 1})
         self.addCleanup(self.meta.close)
         self.service = self.meta.leader()

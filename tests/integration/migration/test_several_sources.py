@@ -8,7 +8,7 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster, pairs
-from migration_harness import forbid_atomic_migration, reserved
+from migration_harness import reserved
 from notifications import Subscriber
 
 KEYS = 20000
@@ -40,7 +40,6 @@ class SeveralSources(harness.ProxyTest):
     def start(self, subscribe=False):
         """Starts a migration of slots that no other test uses, and holds it before the first batch."""
         wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 3, 30, "the replicas")
-        forbid_atomic_migration(self.cluster)
         if subscribe:
             self.subscriber = Subscriber(self.proxy, patterns=["__keyspace@0__:k*"])
             self.addCleanup(self.subscriber.client.close)

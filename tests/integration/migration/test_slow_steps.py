@@ -10,7 +10,6 @@ import harness
 from delay_relay import DelayRelay
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, MetaCluster
-from migration_harness import forbid_atomic_migration
 
 LATE_S = 1.4  # longer than any deadline of a script
 EXPIRES_AT = 4000000000000
@@ -42,7 +41,6 @@ class SlowSteps(harness.ProxyTest):
         wait_until(lambda: b":%d@" % port in cls.source("CLUSTER", "NODES"), 30, "the source to learn the relay's port")
         cls.meta = MetaCluster(3, {**LONG_TIMEOUTS, "move-together-for": 0})
         cls.addClassCleanup(cls.meta.close)
-        forbid_atomic_migration(cls.cluster)
         cls.meta.attach(cls.cluster)
 
     @classmethod

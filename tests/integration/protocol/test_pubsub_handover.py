@@ -104,8 +104,8 @@ class HandoverBase(harness.ProxyTest):
     def other_primary(self, primary):
         return next(n for n in self.cluster.nodes if n is not primary and n("ROLE")[0] == b"master")
 
-    def migrate(self, slot, manually=False):
-        """Keyway migrates atomically if the servers can. The manual steps are those of redis-cli."""
+    def migrate(self, slot, *options, manually=False):
+        """The options are those of KEYWAY RESHARD. The manual steps are those of redis-cli."""
         old = self.cluster.current_owner(slot)
         new = self.other_primary(old)
         if manually:
@@ -113,7 +113,7 @@ class HandoverBase(harness.ProxyTest):
                 self.assertEqual(node("CLUSTER", "SETSLOT", slot, action, peer.id), b"OK")
         else:
             self.meta.wait_in_sync()
-            self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", old.id, "TO", new.id)
+            self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", old.id, "TO", new.id, *options)
             wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration")
         wait_until(lambda: all(self.cluster.owner_reported(slot, n)[0] is new for n in self.cluster.nodes), 30, "the new owner")
         return old
@@ -132,6 +132,11 @@ class Handover(HandoverBase):
 
     def test_migration_with_shard_channels(self):
         self.assert_lossless(7, lambda: self.migrate(7), lambda: self.migrate(7, manually=True), shard=True)
+
+    def test_atomic_migration_with_shard_channels(self):
+        if not harness.has_atomic_migration():
+            self.skipTest("the server has no atomic slot migration")
+        self.assert_lossless(7, lambda: self.migrate(7, "ATOMIC"), lambda: self.migrate(7, "ATOMIC"), shard=True)
 
     def test_new_owner_waits_for_a_late_announcement(self):
         """The old owner has said nothing yet. One pipeline arrives within the same read, however busy the host is."""

@@ -338,6 +338,19 @@ static void test_record_round_trips(void **state) {
     kw_str_deinit(&text);
 }
 
+static void test_record_keeps_the_request_for_atomic_migration(void **state) {
+    (void)state;
+    static const char record[] = "move ready total=1 moved=0 left=0 keys=0 atomic=yes " ID_A ">" ID_B ":200";
+    struct kw_migration_op op;
+    struct kw_str text = {0};
+    assert_true(kw_migration_op_parse(&op, record, strlen(record)));
+    assert_true(op.atomic);
+    kw_migration_op_print(&text, &op);
+    assert_string_equal(text.data, record);
+    kw_migration_op_deinit(&op);
+    kw_str_deinit(&text);
+}
+
 static void test_rejects_malformed_records(void **state) {
     (void)state;
     static const char *const texts[] = {
@@ -376,6 +389,7 @@ int main(void) {
         cmocka_unit_test(test_spread_load_moves_in_ranges),
         cmocka_unit_test(test_no_plan_if_all_shards_leave),
         cmocka_unit_test(test_record_round_trips),
+        cmocka_unit_test(test_record_keeps_the_request_for_atomic_migration),
         cmocka_unit_test(test_rejects_malformed_records),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
