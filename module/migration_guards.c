@@ -38,6 +38,10 @@
  * Valkey has a switch that holds back the takeover. Redis takes over as soon as it reads the end of the stream, so the
  * source puts a barrier just before it, at which the target blocks the connection.
  *
+ * Both servers leave certain writes out of the stream (filter/omitted_writes.c). After such a write, the target's copy
+ * is incomplete, so the source neither pauses nor commits. The leader then cancels the job and starts with a new
+ * snapshot.
+ *
  * That switch and the messages are private to the servers, so server/atomic_migration.c handles them.
  */
 
@@ -76,13 +80,14 @@ static struct {
     uint64_t deadline_ms;  /* of the stage, from PAUSED or HOLDING on */
     bool owes_pause;       /* a Valkey target has made its only request for the handover */
     bool requested;        /* the source has let a request pass */
+    bool is_incomplete;    /* the source's stream may lack a write */
     long long held_client; /* the target's connection to the source */
     rm_blocked *blocked;   /* that connection, while it waits at a barrier */
     long long offset;      /* that the target's replicas must acknowledge; -1 until it is known */
     bus_message message;
 } state;
 
-bool kw_handover_is_unreplicated;
+bool kw_handover_is_unreplicated, kw_handover_is_source;
 
 static uint64_t taken_window; /* the ID of the last window whose takeover this shard has seen, or 0 */
 static bool is_valkey;
@@ -112,6 +117,14 @@ static bool owns_slots(void) {
     return kw_node_table_read(&table, 0, NULL) && kw_slots_contain(&table.own, state.first_slot);
 }
 
+static bool may_still_commit(void) {
+    return state.stage == EXPORTING || state.stage == PAUSED;
+}
+
+void kw_handover_note_omitted_write(int slot) {
+    if (may_still_commit() && (slot == KW_NO_SLOT || kw_slots_contain(&job_slots, slot))) state.is_incomplete = true;
+}
+
 /* Ends the pause. The writes that it postponed are redirected if this node has unassigned their slot. */
 static void resume_writes(void) {
     KW_MODULE_ASSERT(state.stage == PAUSED || state.stage == COMMITTED);
@@ -138,7 +151,7 @@ static void send_barrier(void) {
 /* Valkey asks only once, so a hidden request later takes the place of a keep-alive. */
 static void gate_request(rm_command *command, kw_sync_message message) {
     if (is_valkey && message == KW_SYNC_ACK && !state.owes_pause) return;
-    bool may_pause = kw_atomic_gate_pause(command, has_permit());
+    bool may_pause = kw_atomic_gate_pause(command, has_permit() && !state.is_incomplete);
     if (is_valkey) {
         state.requested = may_pause;
         state.owes_pause = !may_pause;
@@ -151,7 +164,7 @@ static void gate_request(rm_command *command, kw_sync_message message) {
 /* Writes may have followed a barrier at which Redis did not pause. CLIENT PAUSE would have canceled the job. */
 static void on_prepared(const bus_message *message) {
     bool commits = state.stage == PAUSED && message->barrier == state.message.barrier && now_ms() < state.deadline_ms &&
-                   !kw_fenced && rm.AvoidReplicaTraffic();
+                   !kw_fenced && rm.AvoidReplicaTraffic() && !state.is_incomplete;
     if (commits) state.stage = COMMITTED;
     send_message(commits ? MESSAGE_COMMIT : MESSAGE_CONTINUE, message);
 }
@@ -303,8 +316,11 @@ static void on_job(kw_job_event event, const char *name, int first_slot, const k
         if (!kw_handover_is_unreplicated) replicate_takeover(kw_context, NULL);
     }
     end_hold(event == KW_JOB_EXPORTING ? EXPORTING : event == KW_JOB_IMPORTING ? IMPORTING : IDLE);
+    kw_handover_is_source = state.stage == EXPORTING;
     if (state.stage == IDLE) return;
     state.owes_pause = state.requested = false;
+    /* A command that a pause has postponed passed the filter before this job, and may run after its snapshot. */
+    state.is_incomplete = state.stage == EXPORTING && rm.AvoidReplicaTraffic();
     job_slots = *slots;
     state.message = (bus_message){0};
     memcpy(state.message.job, name, strnlen(name, ID_LENGTH));
@@ -339,6 +355,7 @@ void kw_handover_tick(bool is_timer) {
 void kw_handover_reset(void) {
     end_hold(IDLE);
     memset(&state, 0, sizeof state);
+    kw_handover_is_source = false;
 }
 
 /* ---- commands */
@@ -384,6 +401,7 @@ static int handover_command(rm_context *context, rm_string **argv, int argc) {
     } else if (argc != 1 && (argc != 7 || !kw_text_is(action, "permit") || !read_permit(argv + 2))) {
         return rm.ReplyWithError(context, "ERR syntax error");
     }
+    if (may_still_commit() && state.is_incomplete) return rm.ReplyWithSimpleString(context, "incomplete");
     bool committed = state.stage == COMMITTED || state.stage == RELEASED;
     return rm.ReplyWithSimpleString(context, committed ? "committed" : state.stage == IDLE ? "idle" : "running");
 }

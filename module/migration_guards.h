@@ -16,6 +16,10 @@ void kw_handover_reset(void);
 /* While this is set, call kw_handover_replicate() before any command, so that KW.TAKEN precedes its writes. */
 extern bool kw_handover_is_unreplicated;
 void kw_handover_replicate(void);
+/* True at least while this node exports slots in a job that the leader runs. */
+extern bool kw_handover_is_source;
+/* Prevents the handover if this node is exporting the slot. KW_NO_SLOT stands for any slot. */
+void kw_handover_note_omitted_write(int slot);
 void kw_handover_print_info(rm_info_context *info);
 
 /* ---- The tickets of MIGRATE, on the target of a migration that moves key by key */

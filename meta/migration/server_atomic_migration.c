@@ -143,7 +143,8 @@ static bool read_report(struct kw_migration *mig, const redisReply *reply) {
         window->deleted_on =
             kw_node_info_replicas_at((struct kw_arg){info, strlen(info)}, (uint64_t)window->deletion.offset);
     }
-    bool has_failed = report->state == (kw_migration_is_valkey(mig, mig->replying) ? KW_JOB_NONE : KW_JOB_FAILED);
+    bool has_failed =
+        report->state == KW_JOB_FAILED || (report->state == KW_JOB_NONE && kw_migration_is_valkey(mig, mig->replying));
     if (has_failed && window->started && !window->problem[0])
         snprintf(window->problem, sizeof(window->problem), "%s", kw_redis_string(reply->element[JOB_PROBLEM]));
     return mig->step_ok;

@@ -362,6 +362,11 @@ static verdict hold_messages(request *r) {
     return PASS;
 }
 
+static verdict watch_omitted_writes(request *r) {
+    if (r->multi || r->kind == EXEC) kw_omitted_writes_check_transaction(r);
+    return PASS;
+}
+
 /* Rejects a command that conflicts with a lock or the fence, or that an earlier stage has blocked. */
 static verdict enforce_locks(request *r) {
     if ((entered || kw_script_is_hop) && !kw_fenced) return PASS;
@@ -418,6 +423,7 @@ static KW_INLINE verdict run_later_stages(request *r) {
     RUN(r, identify_client);
     RUN(r, watch_libraries);
     RUN(r, hold_messages);
+    RUN(r, watch_omitted_writes);
     RUN(r, enforce_locks);
     return ACCEPT;
 }
@@ -443,4 +449,5 @@ void kw_filter(rm_command *command) {
         inspect(
             (request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked, .is_large = r.is_large});
     if (kw_followed_by) kw_followed_note_command(command);
+    if (kw_handover_is_source) kw_omitted_writes_check_command(command);
 }

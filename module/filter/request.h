@@ -60,3 +60,8 @@ typedef struct {
 
 /* reject_locked_keys.c. Returns true if it has rejected the command. */
 bool kw_reject_if_locked(request *r);
+
+/* omitted_writes.c. Call it for each command inside MULTI and for each EXEC, even while no slot migrates. */
+void kw_omitted_writes_check_transaction(const request *r);
+/* Call it for every command while kw_handover_is_source is set, including the module's own calls. */
+void kw_omitted_writes_check_command(rm_command *command);

@@ -73,6 +73,10 @@ bool kw_atomic_slot_is_served(int slot) {
     return rm.ClusterCanAccessKeysInSlot ? rm.ClusterCanAccessKeysInSlot(slot) : !kw_slots_contain(&importing, slot);
 }
 
+bool kw_atomic_omits_writes_after_script(void) {
+    return is_valkey;
+}
+
 bool kw_atomic_is_importing(void) {
     return !kw_slots_are_empty(&importing);
 }

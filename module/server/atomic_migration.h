@@ -15,6 +15,8 @@ typedef void kw_job_fn(kw_job_event event, const char *name, int first_slot, con
 bool kw_atomic_init(rm_context *context, kw_job_fn *on_job);
 /* Returns false if the node only stores the slot, as during an import. */
 bool kw_atomic_slot_is_served(int slot);
+/* Returns true if the stream of a job lacks the writes that follow a script in the same MULTI. */
+bool kw_atomic_omits_writes_after_script(void);
 /* Returns true while Valkey runs an import. */
 bool kw_atomic_is_importing(void);
 /* Forgets the imports, which a promoted replica does not resume. */

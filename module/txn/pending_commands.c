@@ -89,7 +89,7 @@ void kw_multi_begin(uint64_t id) {
         return;
     }
     c->in_multi = true;
-    c->multi = (kw_multi){kw_locks_count_changes(), KW_NO_SLOT, false, KW_NO_SLOT};
+    c->multi = (kw_multi){.lock_changes = kw_locks_count_changes(), .slot = KW_NO_SLOT, .message_slot = KW_NO_SLOT};
 }
 
 void kw_waiter_set(uint64_t id, rm_string **argv, int argc) {

@@ -6,10 +6,12 @@
 
 /* An open MULTI. */
 typedef struct {
-    uint64_t lock_changes; /* kw_locks_count_changes() at the time of MULTI */
-    int slot;              /* KW_NO_SLOT until a command with a key is queued */
-    bool needs_node;       /* conflicts with a lock in any slot */
-    int message_slot;      /* of a queued SPUBLISH, or KW_NO_SLOT */
+    uint64_t lock_changes;  /* kw_locks_count_changes() at the time of MULTI */
+    int slot;               /* KW_NO_SLOT until a command with a key is queued */
+    bool needs_node;        /* conflicts with a lock in any slot */
+    int message_slot;       /* of a queued SPUBLISH, or KW_NO_SLOT */
+    bool has_script;        /* a script or function is queued */
+    bool has_omitted_write; /* an atomic migration would not stream one of the queued writes */
 } kw_multi;
 
 /* How many clients have a transaction or a blocking command, in total and by a hash of their ID. Read-only. */

@@ -16,7 +16,8 @@
 --   none       There is no unfinished job.
 --   running
 --   committed  On the source: the target has been told to take the slots, and may have done so.
---   failed     Redis only. The target will retry, and both nodes reject SETSLOT until the job is canceled.
+--   failed     The job must be canceled. Either the source's stream lacks a write, or a Redis target will retry. Until
+--              then, both nodes reject SETSLOT.
 local is_source, action, node_id = ARGV[2] == 'source', ARGV[3], ARGV[4]
 local is_valkey = redis.SERVER_NAME == 'valkey'
 local FIRST_SLOT = 8
@@ -110,6 +111,11 @@ end
 if reply then
   job = find_job()
   job.problem = type(reply) == 'table' and reply.err or job.problem
+end
+
+if job.state == 'running' and action == 'status' and redis.pcall('KW.HANDOVER').ok == 'incomplete' then
+  job.state = 'failed'
+  job.problem = 'the server has left a write out of its stream, such as MSETEX or one after a script in MULTI'
 end
 
 -- If the source cannot fork at once, Redis makes the job wait for 'repl-diskless-sync-delay'.

@@ -967,6 +967,142 @@ class OnValkey(Contents, AtomicTest):
         self.finish()
 
 
+class OmittedWrites:
+    """Writes that the servers leave out of a job's stream (findings/atomic-migration-omits-writes.sh). Each test writes
+    after the snapshot, while the handover is delayed.
+    """
+
+    def migrate_during(self, write, slot=None):
+        """Returns True if the first job has moved the slot."""
+        self.delay_handover(True)
+        self.begin(slot)
+        self.wait_before_handover()
+        write()
+        self.delay_handover(False)
+        self.finish()
+        self.assert_moved_atomically(self.target)
+        return "left a write out of its stream" not in self.meta.leader().log()
+
+    def transaction(self, client, *commands):
+        return client.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
+
+    def test_write_after_a_script_in_a_transaction(self):
+        self.start()
+        commands = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, self.tag), ("INCR", self.tag)
+        used_first_job = self.migrate_during(lambda: self.assertEqual(self.transaction(self.c, *commands), [1, 2]))
+        self.assertEqual(self.c("GET", self.tag), b"2")
+        self.assertEqual(used_first_job, not self.is_valkey)
+
+    def test_transaction_that_was_queued_before_the_job(self):
+        self.start()
+        with self.source.client() as c:
+            c.pipeline([("MULTI",), ("EVAL_RO", "return redis.call('GET', KEYS[1])", 1, self.tag), ("INCR", self.tag)])
+            self.migrate_during(lambda: self.assertEqual(c("EXEC"), [None, 1]))
+        self.assertEqual(self.c("GET", self.tag), b"1")
+
+    def test_pipeline_in_a_numbered_database(self):
+        """The proxy combines a script and the commands after it into a transaction."""
+        self.start()
+        database = self.client()
+        database.ok("SELECT", 2)
+        commands = [("EVAL", "return redis.pcall(ARGV[1], KEYS[1])", 1, "other", "INCR"), ("INCR", "count")] * 20
+        self.migrate_during(lambda: self.assertEqual(database.pipeline(commands)[-1], 20), 2859)
+        self.assertEqual(database("MGET", "other", "count"), [b"20", b"20"])
+
+    def test_fenced_write(self):
+        self.start()
+        token = self.c.ok("LOCK", "ACQUIRE", "lock", "OWNER", "test", "PX", 600000)
+        self.assertTrue(self.migrate_during(lambda: self.c.ok("FENCED", "lock", token, "SET", self.tag, "fenced")))
+        self.assertEqual(self.c("GET", self.tag), b"fenced")
+
+    def test_msetex(self):
+        self.start()
+        self.migrate_during(lambda: self.c.ok("MSETEX", 1, self.tag, "value", "EX", 1000))
+        self.assertEqual(self.c("GET", self.tag), b"value")
+
+    def test_msetex_in_a_cross_slot_script(self):
+        self.start()
+        script = "redis.call('SET', KEYS[2], 1) return redis.call('MSETEX', 1, KEYS[1], 'value')"
+        self.migrate_during(lambda: self.c.ok("EVAL", script, 2, self.tag, self.cluster.key(2)))
+        self.assertEqual(self.c("GET", self.tag), b"value")
+
+    def test_cross_slot_writes(self):
+        """The module replicates some of these itself, from a command that declares no key."""
+        self.start()
+        other, renamed, deleted = self.cluster.key(2), self.names.pop(), self.names.pop()
+
+        def write():
+            self.c.ok("RENAME", renamed, other)
+            self.c.ok("PEXPIRE", other, 600000)
+            self.c.ok("RENAME", other, self.tag)
+            self.assertEqual(self.transaction(self.c, ("DEL", deleted), ("INCR", other)), [1, 1])
+
+        self.assertTrue(self.migrate_during(write))
+        self.assertEqual(self.c("MGET", self.tag, renamed, deleted), [renamed.encode(), None, None])
+        self.assertGreater(self.c("TTL", self.tag), 0)
+
+    def test_other_writes_do_not_repeat_the_job(self):
+        self.start()
+        other = self.cluster.key(0, n=1)
+        increment = "return redis.call('INCR', KEYS[1])"
+        script = ("EVAL", increment, 1, self.tag)
+
+        def write():
+            self.c.ok("MSETEX", 1, other, 0)
+            self.assertEqual(self.transaction(self.c, ("EVAL", increment, 1, other), ("INCR", other)), [1, 2])
+            self.assertEqual(self.transaction(self.c, ("INCR", self.tag), script, script, ("GET", self.tag)), [1, 2, 3, b"3"])
+
+        self.assertTrue(self.migrate_during(write))
+        self.assertEqual(self.c("GET", self.tag), b"3")
+
+    def test_source_does_not_hand_over_without_the_leader(self):
+        """A permit can outlast the write, and the leader may not poll again before the handover."""
+        self.start()
+        self.begin_and_stop_before_handover()
+        resume_leader = self.stop_leader()
+        self.source("MSETEX", 1, self.tag, "value")
+        for node, peer in ((self.target, self.source), (self.source, self.target)):
+            node("KW.HANDOVER", "PERMIT", self.slot, peer.id, 5000, 1, self.window_id)
+        self.delay_handover(False)
+        messages = self.source.calls("cluster|syncslots")
+
+        def has_declined():
+            """Valkey has had the request for the handover already, so it pauses and then does not commit."""
+            if self.is_valkey:
+                return self.jobs(self.target)[0] in (*MOVED, *ABORTED)
+            return self.source.calls("cluster|syncslots") >= messages + 10 or self.jobs(self.target)[0] in MOVED
+
+        wait_until(has_declined, 30, "the source to decide")
+        self.assertEqual(self.owners(), [self.source])
+        resume_leader()
+        self.finish()
+        self.assertEqual(self.c("GET", self.tag), b"value")
+
+    def test_keys_move_individually_if_every_job_misses_a_write(self):
+        self.start()
+        self.delay_handover(True)
+        self.begin()
+        written = []
+
+        def write():
+            written.append("%s:new:%d" % (self.tag, len(written)))
+            self.c.ok("MSETEX", 1, written[-1], written[-1])
+            return not self.detail()
+
+        wait_until(write, 120, "the migration to finish")
+        self.names += written
+        self.finish()
+        self.assert_fell_back("atomic migration failed repeatedly")
+
+
+class OmittedWritesOnRedis(OmittedWrites, AtomicTest):
+    release = "redis-8.8"
+
+
+class OmittedWritesOnValkey(OmittedWrites, AtomicTest):
+    release = "valkey-9.1"
+
+
 @pytest.mark.slow
 @pytest.mark.timing
 class FullSize(AtomicTest):
