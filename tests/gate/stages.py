@@ -74,12 +74,12 @@ def rotation(name, about, *commands, **options):
 
 # ---- The gate. It may take two hours on two cores. If it grows longer, move a stage to the rotation.
 
+together(gate("unit", "Unit tests and static checks", f"{TEST} unit", strict=True))
 together(
     *(gate(f"faults-{server}", "Every fault, with the default settings", f"{TEST} {CHAOS} -s -k 'test_every_fault and {server}'", strict=True)
       for server in ("default", "redis-8.8", "valkey-9.1")),
     gate("sanitizer-builds", "ASan and TSan builds without warnings", "./dev test asan build", "./dev test tsan build", strict=True, idle=True),
 )  # fmt: skip
-together(gate("unit", "Unit tests and static checks", f"{TEST} unit", strict=True))
 together(
     gate("ordinary", "All ordinary tests", f"{TEST} -n auto -m '{ORDINARY}'"),
     gate("simulators", "Raft, failover, migration and transactions", f"{TEST} simulations", strict=True, idle=True),
