@@ -546,6 +546,9 @@ static int run_move(rm_context *context, kw_arena *arena, kw_list args) {
     if (kw_text_is(action, "set") && argc == 2 + KW_FAMILIES_ARGUMENTS) return set_state(context, arena, argv + 2);
     if (!kw_text_to_number(argv[2], INT64_MAX, &serial) || serial != kw_families_serial())
         return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
+    /* The leader retries this error. A round would fail on its first key, and the change would start over in vain. */
+    if (kw_families_phase != KW_MOVE_SETTLED && kw_families_phase <= KW_MOVE_FROZEN && kw_node_is_cluster_down())
+        return rm.ReplyWithError(context, "CLUSTERDOWN the node does not serve its keys yet");
     if (kw_text_is(action, "next") && argc == 5 && kw_text_to_number(argv[3], INT32_MAX, &budget))
         return run_next(context, arena, (long long)budget, argv[4]);
     if (kw_text_is(action, "apply"))

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
@@ -139,6 +140,7 @@ static void on_position(void *ctx, const redisReply *reply) {
     }
     memcpy(shard->unconfirmed.replid, info.replid, sizeof(info.replid));
     shard->unconfirmed.offset = info.offset;
+    shard->unconfirmed_ms = kw_clock_ms();
     shard->used_memory = info.used_memory;
 }
 
@@ -156,6 +158,18 @@ void kw_family_round_send(struct kw_family_shard *shard, struct kw_node_command 
     if (confirms) count_request(shard, kw_control_link_command(shard->link, on_position, shard, 3, info, NULL));
 }
 
+/*
+ * A position belongs to one replication history. Suppose that a replica lags, and its primary restarts before the
+ * position is confirmed. No command is in flight, so nothing fails. The replica then copies the primary under a new
+ * replication ID, and never reaches the old position. The primary may also have lost the writes, so the step must run
+ * again.
+ */
+static bool has_new_history(const struct kw_family_shard *shard) {
+    const struct kw_probe *probe = kw_failover_probe(shard->round->failover, shard->primary.id);
+    bool is_recent = probe && probe->info_ms > shard->unconfirmed_ms;
+    return is_recent && strcmp(probe->info.replid, shard->unconfirmed.replid) != 0;
+}
+
 /* WAIT would also count the replicas that cannot be promoted. */
 bool kw_family_round_is_confirmed(struct kw_family_round *round) {
     const struct kw_map *map = map_of(round);
@@ -167,7 +181,9 @@ bool kw_family_round_is_confirmed(struct kw_family_round *round) {
             if (node->primary || node->primary_index != primary || node->sync < KW_SYNC_JOINING) continue;
             lags |= !kw_failover_poll_position(round->failover, node->id, &shard->unconfirmed);
         }
-        if (!lags) shard->unconfirmed.replid[0] = '\0';
+        bool is_lost = lags && has_new_history(shard);
+        if (is_lost) fail(shard, "its replication ID changed before its replicas had confirmed the last step");
+        if (!lags || is_lost) shard->unconfirmed.replid[0] = '\0';
         is_confirmed &= !lags;
     }
     return is_confirmed;

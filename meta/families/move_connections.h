@@ -25,6 +25,7 @@ struct kw_family_shard {
     uint64_t incoming_bytes;                    /* of the keys that move to it, among those found so far */
     long long used_memory;                      /* after the last command that was sent with `confirms` */
     struct kw_replication_position unconfirmed; /* that its in-sync replicas must reach */
+    uint64_t unconfirmed_ms;                    /* when the primary reported that position */
     /* Its latest round (module/mover/transfer.h). The strings are owned. */
     struct kw_str round_id, targets; /* the second has a '1' for each shard that gets a part */
     struct kw_str ack, next_ack;     /* of the last round that all targets have applied, and of this one so far */
@@ -59,7 +60,10 @@ void kw_family_round_send(struct kw_family_shard *shard, struct kw_node_command 
 /* Counts a reply. Returns false if it is a failure. */
 bool kw_family_round_accept(struct kw_family_shard *shard, const redisReply *reply);
 
-/* Returns true if the in-sync replicas have the writes that were sent with `confirms`. Otherwise, asks them again. */
+/*
+ * Returns true if the in-sync replicas have the writes that were sent with `confirms`. Otherwise, asks them again, or
+ * sets `error` if they can never confirm them.
+ */
 bool kw_family_round_is_confirmed(struct kw_family_round *round);
 
 /* Returns the progress of all shards together. */

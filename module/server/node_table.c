@@ -35,6 +35,14 @@ bool kw_node_is_listed_as_replica(void) {
     return is_listed_as_replica(own_id, (char[sizeof primary_id]){0});
 }
 
+bool kw_node_is_cluster_down(void) {
+    kw_arena arena = {0};
+    kw_text info = kw_call_copy(&arena, rm.Call(kw_context, "CLUSTER", "c", "INFO"));
+    bool is_down = kw_text_contains(info, "cluster_state:fail");
+    kw_arena_clear(&arena);
+    return is_down;
+}
+
 void kw_node_redirect_setslot(rm_command *cluster) {
     enum { NODE = 4 }; /* CLUSTER SETSLOT slot action node */
     char primary[sizeof primary_id] = "";

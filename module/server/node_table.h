@@ -16,6 +16,9 @@ bool kw_node_is_listed_as_replica(void);
  */
 void kw_node_redirect_setslot(rm_command *cluster);
 
+/* Returns true if the server rejects commands on keys with CLUSTERDOWN, as it does for two seconds after a restart. */
+bool kw_node_is_cluster_down(void);
+
 /* What CLUSTER NODES says about the slots. */
 typedef struct {
     uint64_t epoch;

@@ -91,6 +91,25 @@ class BriefFailures(MovesTest):
         self.assert_completed(self.start_change(*SET))
 
 
+class NewHistory(MovesTest):
+    def test_primary_restarts_before_its_replica_confirms_a_step(self):
+        self.fill(KEYS)
+        self.wait_for_replicas()
+        primary, leader = self.primaries()[0], self.meta.leader()
+        (replica,) = self.cluster.replicas_of(primary)
+        change, before = self.start_stalled_copy(*SET), self.stored_count()
+        replica("CONFIG", "SET", "masterauth", "wrong")
+        primary("CLIENT", "KILL", "TYPE", "replica")
+        self.allow_moves()
+        wait_until(lambda: self.stored_count() > before, 30, "the nodes to apply a round")
+        wait_until(lambda: "Removing replica " + replica.addr in leader.log(), 30, "the replica to leave the in-sync set")
+        primary.restart()
+        replica("CONFIG", "SET", "masterauth", replica.password)
+        self.assertEqual(change.finish(60), b"OK")
+        self.assert_filled(self.c, KEYS)
+        self.assertEqual(self.stored(), sorted("app:{%d}:key" % i for i in range(KEYS)))
+
+
 class ResentCommands(MovesTest):
     """A proxy sends its pending commands again after it has reconnected to the leader."""
 
