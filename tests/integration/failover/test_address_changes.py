@@ -228,8 +228,8 @@ class TestSwappedPrimaries(unittest.TestCase):
         for node in self.stop_and_swap():
             node.start()
         target("CLIENT", "UNPAUSE")
-        wait_until(lambda: leader.keyway("OPS") == [], 60, "the migration to finish")
         target("CONFIG", "SET", "cluster-node-timeout", 2000)  # Valkey is down for twice this (findings/swapped-address-fails-node.sh)
+        wait_until(lambda: leader.keyway("OPS") == [], 60, "the migration to finish")
         wait_until(lambda: b"cluster_state:ok" in target("CLUSTER", "INFO"), 30, "the target to serve")
         self.assertEqual(target("GET", self.keys[0]), b"1")
 
