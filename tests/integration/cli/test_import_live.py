@@ -460,7 +460,8 @@ class Faults(Transfer, unittest.TestCase):
             self.source("INCR", "counter")
             wait_until(lambda: self.proxy.info("errorstats").get("errorstat_INDOUBT"), 30, "the timeout")
             c.ok("CONFIG", "SET", "request-timeout", 600000)  # keeps the backend connection open
-        wait_until(lambda: "the writes that have timed out" in follower.output(), 30, "the import to wait")
+        # The import polls INFO. If its connections share a worker, that waits behind the write, and the message differs.
+        wait_until(lambda: "1 queued, lag 0 B. Waiting for" in follower.output(), 30, "the import to wait")
         self.assertEqual(self.source.calls("dump"), dumps)
         self.primary("CLIENT", "UNPAUSE")
         self.wait_copied("second")

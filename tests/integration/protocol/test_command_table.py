@@ -108,7 +108,7 @@ def resp_text(value):
 
 def compile_probe(directory):
     program = os.path.join(directory, "command_probe")
-    libraries = subprocess.check_output(["pkg-config", "--cflags", "--libs", "hiredis", "jansson"], text=True)
+    libraries = subprocess.check_output(["pkg-config", "--cflags", "--libs", "hiredis", "jansson", "libuv"], text=True)
     command = shlex.split(os.environ.get("CC", "cc"))
     command += ["-std=gnu11", "-D_GNU_SOURCE", "-O1", "-g", "-I", harness.REPO, "-o", program]
     command += shlex.split(os.environ.get("KEYWAY_PROBE_CFLAGS", ""))
