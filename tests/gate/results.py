@@ -4,6 +4,8 @@ A result belongs to a hash of the stage's source files, not to a commit. The fil
 failure therefore stays visible until it has a diagnosis, however often the stage passes afterward.
 """
 
+import contextlib
+import fcntl
 import functools
 import hashlib
 import json
@@ -65,12 +67,25 @@ class Results:
     """For each stage, the hash of its sources and a list of runs: time, commit, seed, minutes, outcome, tests, diagnosis."""
 
     def __init__(self):
-        self.stages = json.loads(PATH.read_text()) if PATH.exists() else {}
+        self.stages = self._read()
 
-    def save(self):
-        draft = PATH.with_suffix(".new")
-        draft.write_text(json.dumps(self.stages, indent=2, sort_keys=True) + "\n")
-        draft.replace(PATH)
+    @staticmethod
+    def _read():
+        return json.loads(PATH.read_text()) if PATH.exists() else {}
+
+    @contextlib.contextmanager
+    def _update(self):
+        """Reads the file again before a change, so that a diagnosis that was recorded during a run is kept."""
+        directory = os.open(PATH.parent, os.O_RDONLY)
+        try:
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            self.stages = self._read()
+            yield
+            draft = PATH.with_suffix(".new")
+            draft.write_text(json.dumps(self.stages, indent=2, sort_keys=True) + "\n")
+            draft.replace(PATH)
+        finally:
+            os.close(directory)
 
     def last_run(self, stage):
         """Returns the latest run on any sources, or None."""
@@ -103,10 +118,10 @@ class Results:
         return runs[-1]["seed"] if runs and runs[-1]["outcome"] != PASSED else None
 
     def add(self, stage, run):
-        self.stages[stage.name] = {"sources": sources_hash(stage), "runs": [*self.runs(stage), run]}
-        self.save()
+        with self._update():
+            self.stages[stage.name] = {"sources": sources_hash(stage), "runs": [*self.runs(stage), run]}
 
     def diagnose(self, stage, text):
-        for run in self.undiagnosed(stage):
-            run["diagnosis"] = text
-        self.save()
+        with self._update():
+            for run in self.undiagnosed(stage):
+                run["diagnosis"] = text

@@ -38,6 +38,8 @@ TEST = "./dev test packaged"
 ORDINARY = "not (timing or slow or packages or optimized or releases)"
 CHAOS = "tests/chaos/test_chaos.py"
 IMAGE = "tests/containers/test_image.py"
+# The tests of atomic migration choose their own servers, so another server would only repeat them.
+MIGRATION = "tests/integration/migration --ignore tests/integration/migration/test_atomic_migration.py"
 RANDOMIZED = "$(grep -rlw --include='test_*.py' SIZE tests/integration)"
 
 
@@ -82,21 +84,20 @@ together(
 )  # fmt: skip
 together(
     gate("ordinary", "All ordinary tests", f"{TEST} -n auto -m '{ORDINARY}'"),
+    gate("valkey", "Failover and migration on Valkey 9.1", f"{TEST} valkey-9.1 tests/integration/failover {MIGRATION} -n auto -m '{ORDINARY}'"),
     gate("simulators", "Raft, failover, migration and transactions", f"{TEST} simulations", strict=True, idle=True),
 )
-together(gate("valkey", "Failover and migration on Valkey 9.1", f"{TEST} valkey-9.1 tests/integration/failover tests/integration/migration -n auto -m '{ORDINARY}'"))
-together(gate("asan", "The core tests on Valkey 9.1 under ASan", "./dev test asan valkey-9.1 core"))
-together(gate("tsan", "Tests with threads under TSan", "./dev test tsan unit", "./dev test tsan -n auto --dist=load -m 'tsan and not (release_only or slow)'"))
 together(
+    gate("asan", "The core tests on Valkey 9.1 under ASan", "./dev test asan valkey-9.1 core"),
     gate("three-hosts", "The Ansible collection on three hosts", f"{TEST} tests/hosts/test_three_hosts.py", paths=RELEASED),
     gate("demo-image", "The packages, and the image's demo", f"{TEST} tests/build/test_packages.py {IMAGE} -k 'test_packages or demo_cluster'", paths=RELEASED),
-    gate("fuzz", "20 seconds of each fuzz target", "./dev fuzz 20", strict=True, idle=True),
 )
-together(gate("timing", "Upper bounds on elapsed time", f"{TEST} --ignore {CHAOS} -n 2 -m 'timing and not (slow or packages or releases)'"))
 together(
+    gate("tsan", "Tests with threads under TSan", "./dev test tsan unit", "./dev test tsan -n auto --dist=load -m 'tsan and not (release_only or slow)'"),
     gate("sweep", "Every command across slots on Redis 8.8", f"{TEST} redis-8.8 sweep", strict=True),
     gate("tcl", "The Tcl test suite of Redis 7.0", f"{TEST} tcl", strict=True),
 )
+together(gate("timing", "Upper bounds on elapsed time", f"{TEST} --ignore {CHAOS} -n 2 -m 'timing and not (slow or packages or releases)'"))
 
 # ---- The deployment tests, which run when their own files change.
 
@@ -132,8 +133,10 @@ rotation("releases", "The sweep and a failover on every release", f"{TEST} -n 2 
 rotation("events", "Ordinary events, next to Redis Cluster", "./dev bench events")
 rotation("busy-host", "The core tests next to 20 busy processes", f"KEYWAY_TEST_BUSY=20 {TEST} core", f"{TEST} {CHAOS} -k test_overload")
 rotation("cost", "Instructions and system calls per request", "./dev test optimized -n auto -m 'optimized and not (timing or slow)'")
-rotation("redis-8.8", "The core and migration tests on Redis 8.8", f"{TEST} redis-8.8 core", f"{TEST} redis-8.8 tests/integration/migration -n auto -m 'not core and {ORDINARY}'")
-rotation("asan-marked", "Unit tests and marked tests under ASan", "./dev test asan unit", "./dev test asan -n auto --dist=load -m 'asan and not (release_only or slow)'")
+rotation("redis-8.8", "The core and migration tests on Redis 8.8", f"{TEST} redis-8.8 core", f"{TEST} redis-8.8 {MIGRATION} -n auto -m 'not core and {ORDINARY}'")
+rotation("asan-marked", "Unit tests, long and marked tests under ASan", "./dev test asan unit",
+         "./dev test asan -n auto -m '(asan or long and not (once or timing)) and not (release_only or slow)'")  # fmt: skip
 rotation("random", "Randomized tests with larger inputs", f"KEYWAY_TEST_SIZE=4 {TEST} {RANDOMIZED} -n auto -m '{ORDINARY}'", parts=2)
+rotation("fuzz", "One minute of each fuzz target", "./dev test fuzz", strict=True)
 rotation("durable", "Every fault during durable moves and transactions", f"{TEST} {CHAOS} -s -k test_durable_writes", strict=True)
 rotation("migration-steps", "A fault after each step of a migration", f"{TEST} {CHAOS} -k migration_step", parts=12, strict=True)

@@ -181,6 +181,12 @@ def test_a_result_is_dropped_if_the_product_changes_during_the_run(repository):
     assert repository.gate() == (0, GATE)
 
 
+def test_a_diagnosis_during_a_run_is_kept(repository):
+    repository.write("tests/one", FAILED_TEST)
+    repository.write("tests/two", "tests/gate/run --diagnose one 'The test did not wait for its server.'")
+    assert repository.gate() == (0, GATE)
+
+
 def test_a_failure_needs_a_diagnosis_even_after_a_pass(repository):
     repository.write("tests/one", FAILED_TEST)
     assert repository.gate() == (1, GATE)

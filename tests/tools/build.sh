@@ -75,12 +75,13 @@ build_all() {
 # build_packages OPTION...: builds the Debian packages in build-package/packages/.
 build_packages() {
     build_all build-package "${build_package_options[@]}" "$@" || return
-    rm -rf build-package/packages
-    if ! (cd build-package && cpack -B packages >packages.log 2>&1); then
+    rm -rf build-package/packages.new
+    if ! (cd build-package && cpack -B packages.new >packages.log 2>&1); then
         tail -n 20 build-package/packages.log >&2
         return 1
     fi
-    rm -rf build-package/packages/_CPack_Packages
+    rm -rf build-package/packages.new/_CPack_Packages build-package/packages
+    mv build-package/packages.new build-package/packages
 }
 
 # build_programs [OPTION ...]: builds only the programs, in build/. The tests use the same objects.
