@@ -36,8 +36,10 @@ if(KEYWAY_TESTS)
   foreach(name test_failover_plan test_lease_rule)
     target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease/grant_and_expiry_rules.c)
   endforeach()
-  # The longest ones start first.
-  set_tests_properties(unit.disk_scan unit.failover_plan unit.machine unit.script_analysis unit.txn_sim PROPERTIES COST 100)
+  # `./dev test` leaves the longest ones to CI. Elsewhere, they start first.
+  set(long_tests unit.disk unit.disk_scan unit.failover_plan unit.machine unit.raft_node unit.script_analysis unit.txn_sim)
+  set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
+  set_tests_properties(${long_tests} PROPERTIES COST 100)
   foreach(name txn/steps txn/crash_parking txn/hops txn/script_replay txn/loop_prefetch txn/cross_slot_commands txn/cross_slot_copies
       txn/database_commands txn/key_copies txn/large_values parts/apply parts/collections parts/read parts/sequences parts/streams
       lib/text lib/arena lib/resp lib/slots)

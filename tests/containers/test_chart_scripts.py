@@ -117,6 +117,7 @@ class TestScripts(unittest.TestCase):
         for host in REDIS:
             wait_until(lambda: self.release.run(host, "node.sh", "ready") == 0, 60, host + " to be ready")
 
+    @pytest.mark.long
     def test_primary_hands_over(self):
         self.assertEqual(self.release.run(REDIS[0], "node.sh", "hand-over"), 0)
         self.assertEqual(self.release.role(REDIS[1]), b"master")
@@ -140,6 +141,7 @@ class TestScripts(unittest.TestCase):
         ):
             self.assertRegex(self.release.read(JOB, "guard.sh", EVENT="upgrade", NEXT_TLS="false", NEXT_HOSTS=" ".join(hosts)), output)
 
+    @pytest.mark.long
     def test_backups_take_turns(self):
         """The concurrency policy of a CronJob does not apply to a Job that `kubectl create job` starts."""
         backups = self.release.dir / "backups"

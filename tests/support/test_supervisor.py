@@ -58,6 +58,7 @@ def assert_fails(result, *texts):
 
 @pytest.mark.core
 @pytest.mark.once
+@pytest.mark.long
 def test_sigsegv_of_a_proxy_fails_the_run_and_prints_its_log(run, tmp_path):
     result = run(
         """

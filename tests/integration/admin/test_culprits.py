@@ -82,6 +82,7 @@ class Deployment(MonitoredTest):
 
 class Tools(Deployment):
     @pytest.mark.core
+    @pytest.mark.long
     def test_slow_script_is_named_and_its_victims_are_not(self):
         c, node = self.client(), self.cluster.primary_of(0)
         c.ok("CONFIG", "RESETSTAT")

@@ -165,6 +165,7 @@ class ImportOfCluster(Transfer, unittest.TestCase):
             self.assertEqual(c("MGET", *self.keys), [b"2", b"2"])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_waiting_for_one_primary_does_not_delay_the_shutdown_of_another(self):
         run = self.follow(replicas=0)
         for node, key in zip(self.old.nodes, self.keys):

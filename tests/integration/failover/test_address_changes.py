@@ -135,6 +135,7 @@ class TestAddressOfAReplacedPrimary(unittest.TestCase):
         self.stranger.port, self.stranger.bus_port = self.old.port, self.old.bus_port
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_loading_node_does_not_get_the_order_of_another_shard(self):
         """It would replace its keys with those of that shard, and never return to its own."""
         tag = self.cluster.tag(self.cluster.nodes.index(self.own))

@@ -83,6 +83,7 @@ class BusyNodes(harness.ProxyTest):
         self.assertNotIn("is unresponsive", self.meta.leader().log())
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_slow_primary_gets_few_connect_probes(self):
         self.configure("down-after", 5000)
         connections = lambda: int(self.primary.info("stats")["total_connections_received"])
@@ -177,6 +178,7 @@ class BusyNodes(harness.ProxyTest):
         self.assertEqual(self.c.read(), 1)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_replica_that_has_stalled_is_promoted(self):
         self.replica.freeze()
         self.outlast_lease()
@@ -232,6 +234,7 @@ class BusyNodes(harness.ProxyTest):
         return [self.c("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", 2, *order) for order in (keys, keys[::-1])]
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_transactions_go_on_and_a_stalled_replica_stays_promotable(self):
         self.configure("busy-timeout", 600000)
         self.replica.freeze()

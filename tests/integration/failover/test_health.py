@@ -374,6 +374,7 @@ class InSyncSets(HealthTest):
         return shard
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_an_empty_set_is_degraded_and_force_reports_the_age(self):
         self.start_meta()
         primary, replica = self.start_cluster()

@@ -120,6 +120,7 @@ class Base(harness.ProxyTest):
 
 class Lease(Base):
     @pytest.mark.core
+    @pytest.mark.long
     def test_traffic_survives_the_loss_of_the_service(self):
         self.service.kill()
         end = time.monotonic() + 2 * LEASE_S
@@ -630,6 +631,7 @@ class InSyncSet(Base):
         self.wait_log(self.service, "it has no in-sync replica")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_stale_replica_is_not_promoted(self):
         self.crash_with_stale_replica()
         self.primary.start()

@@ -83,6 +83,7 @@ class ModuleTest(CliTest):
 
 class Requirement(ModuleTest):
     @pytest.mark.core
+    @pytest.mark.long
     def test_attach_requires_it_and_enables_cross_slot_writes(self):
         first, second = self.start_unattached(2, 0, module=False)
         proxy = self.start_proxy()

@@ -234,6 +234,7 @@ class IdleProxy(Base):
         self.assertEqual(self.c("INCR", self.key), self.count + 1)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_check_that_finds_the_node_busy_is_repeated(self):
         successor = self.kill_primary()
         previous = successor.info("replication")["master_replid2"]
@@ -399,6 +400,7 @@ class Claims(Base):
         self.assertEqual(self.state(successor, "repeated_takeovers"), "1")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_the_replicas_get_the_writes_of_a_script_that_ended_on_a_demoted_primary(self):
         """A primary that is migrating a slot leaves the takeover to the leader."""
         successor = self.kill_primary()
@@ -473,6 +475,7 @@ class Claims(Base):
         self.assertEqual(self.full_syncs(), syncs)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_claim_does_not_tear_a_script_that_has_outlasted_the_lease(self):
         successor = self.kill_primary()
         self.service.kill()  # it could evict the frozen replica before the lease expires
@@ -690,6 +693,7 @@ class FormerPrimaries(Base):
         self.assertEqual(self.c("GET", key), b"moved")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_it_resumes_in_a_script_and_reads_the_order_of_the_leader_first(self):
         """A node reads its connections in the order in which they became readable."""
         direct = serial = None
@@ -726,6 +730,7 @@ class FormerPrimaries(Base):
 
 class ManualChanges(Base):
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_failover_without_the_service(self):
         replica, syncs = self.shard[1], self.full_syncs()
         self.service.kill()

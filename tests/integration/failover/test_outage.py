@@ -125,6 +125,7 @@ class OneError(Base):
         self.wait_fenced()
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_primary_without_a_lease(self):
         self.lose_lease()
         self.assertOutage("has no lease")
@@ -132,6 +133,7 @@ class OneError(Base):
         self.assertOutage("has no lease")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_the_first_command_after_the_slots_are_dropped(self):
         """No earlier rejection has told the proxies the cause."""
         self.lose_lease()
@@ -140,6 +142,7 @@ class OneError(Base):
             self.assertError(self.connect(proxy)(command, self.key), OUTAGE + "node %s has no lease" % self.primary.addr)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_primary_that_lacks_the_script(self):
         """It returns NOSCRIPT before it checks its lease. That reply must not wait for the replica."""
         self.lose_lease()
@@ -356,6 +359,7 @@ class Close(Base):
         self.assertEqual(client.read_until_close(), replies)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_earlier_replies_are_delivered(self):
         proxy = self.new_proxy({"on-outage": "close"})
         value = b"x" * 2**23  # more than the socket buffers hold

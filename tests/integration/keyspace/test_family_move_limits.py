@@ -48,6 +48,7 @@ class Copies(LimitsTest):
 
     @pytest.mark.core
     @pytest.mark.asan
+    @pytest.mark.long
     def test_every_type_moves_while_it_changes(self):
         values = [kind("app:%d:%s" % (size, kind.__name__), size) for kind in large_keys.TYPES for size in (700, 20000 if kind is large_keys.String else 6000)]
         for value in values:
@@ -88,6 +89,7 @@ class Copies(LimitsTest):
         self.both(("XPENDING", key, "g"))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_clients_see_each_key_once(self):
         names = sorted(b"app:%d:key" % i for i in range(10000)) + [b"bull:mail:%05d" % i for i in range(10000)]
         self.c.pipeline([("HSET", name, "data", 1) for name in names])
@@ -232,6 +234,7 @@ class OneDatabase(MovesTest):
 
 class Shutdown(MovesTest):
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_pending_change_does_not_keep_its_proxy_running(self):
         proxy, leader = self.start_proxy({**self.directives, "shutdown-timeout": 1}), self.meta.leader()
         wait_until(lambda: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "the metadata service")

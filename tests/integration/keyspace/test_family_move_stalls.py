@@ -50,6 +50,7 @@ class BriefFailures(MovesTest):
                 replica.thaw()
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_each_step_is_repeated(self):
         steps = {"set", "start", "next", "apply"}
         for step, command in zip(sorted(steps), (SET, DEL) * 2):

@@ -594,6 +594,7 @@ class Moves(MovesTest):
     # ---- Export
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_export(self):
         target = harness.Server(password="target's").start()
         self.addCleanup(target.kill)

@@ -70,6 +70,7 @@ class QueueTest(LearningTest):
 
 @pytest.mark.core
 class Placement(QueueTest):
+    @pytest.mark.long
     def test_six_queues_end_up_two_on_each_shard_and_no_slot_moves(self):
         prefixes = [prefix for prefix in map("jobs:q{}".format, range(100)) if harness.slot_of(prefix) < 5000][:6]
         for number, prefix in enumerate(prefixes):
@@ -145,6 +146,7 @@ class Invisible(QueueTest):
 
 @pytest.mark.core
 class StoredNames(QueueTest):
+    @pytest.mark.long
     def test_nobody_can_use_them_before_during_or_after_a_family(self):
         def assert_rejected(name):
             for command in (("SET", name, 1), ("MGET", "a", name), ("EVAL", "return 1", 1, name), ("SET", name, "x" * (4 << 20))):
@@ -174,6 +176,7 @@ class StoredNames(QueueTest):
 
 @pytest.mark.core
 class Certain(QueueTest):
+    @pytest.mark.long
     def test_a_cache_with_the_queues_prefix_stays_distributed_in_any_order(self):
         """Each application has one prefix for all its keys. While it is idle, Keyway forgets all samples."""
         orders = {"app%d" % n: order for n, order in enumerate(itertools.permutations(("queue", "cache", "idle")))}
@@ -222,6 +225,7 @@ class Certain(QueueTest):
 
 @pytest.mark.core
 class Large(QueueTest):
+    @pytest.mark.long
     def test_a_queue_with_history_is_learned(self):
         self.fill("bull:mail:done-%d", 0, 30000)
         self.c.pipeline(large_keys.SortedSet("bull:mail:completed", 100000).fill())
@@ -247,6 +251,7 @@ class Large(QueueTest):
         self.wait_states({"bull:mail:*": "denied"})
         self.assert_jobs("bull:mail", *self.finish())
 
+    @pytest.mark.long
     def test_a_queue_that_cannot_be_followed_gets_a_warning_with_a_command_that_works(self):
         for _ in range(30):
             self.c.ok("LPUSH", "bull:video:completed", *["x" * 100000] * 10)
@@ -264,6 +269,7 @@ class Large(QueueTest):
 
 @pytest.mark.core
 class FillingShard(QueueTest):
+    @pytest.mark.long
     def test_only_the_family_that_fills_its_shard_is_distributed(self):
         queues = ["bull:q%d" % n for n in range(6)]
         for prefix in queues:

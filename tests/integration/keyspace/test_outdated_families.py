@@ -37,6 +37,7 @@ class OutdatedProxy(MovesTest):
             yield clients
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_lists_every_key(self):
         self.c.ok("HSET", KEY, "data", 1)
         listings = {("RANDOMKEY",): KEY, ("KEYS", "*"): [KEY], ("KEYS", "bull:mail:*"): [KEY], ("SCAN", 0, "MATCH", "bull:mail:*", "COUNT", 10**6): [b"0", [KEY]]}

@@ -98,6 +98,8 @@ class ScriptNames(harness.ReferenceTest):
         self.check("EVAL", "return redis.pcall(unpack(ARGV))", 1, key, *args)
 
     @pytest.mark.long
+    @pytest.mark.checker
+    @pytest.mark.timeout(600)
     def test_generated_scripts(self):
         r = random.Random(harness.SEED)
         for prefix in self.namespaces():
@@ -181,6 +183,7 @@ class ScriptNames(harness.ReferenceTest):
             self.check("EVAL", text, 2, prefix + "a", prefix + "b")
             self.check_data(text)
 
+    @pytest.mark.long
     def test_a_transaction_calls_a_script_that_it_has_just_sent(self):
         for n, prefix in enumerate(self.namespaces()):
             for key, name, verb in itertools.product((prefix + "a", "other"), ("KEYS[1]", "KEYS[1] .. ''"), ("EVAL", "LOAD")):
@@ -200,6 +203,7 @@ class ScriptNames(harness.ReferenceTest):
             self.check("FCALL", "bump", 0, prefix + "n")
             self.check_data(prefix)
 
+    @pytest.mark.long
     def test_key_positions_resolved_by_node(self):
         for prefix in self.namespaces():
             a, b, c = (prefix + name for name in "abc")
@@ -214,6 +218,7 @@ class ScriptNames(harness.ReferenceTest):
                     self.check("EVAL", text, 1, a, *args)
                     self.check_data(args)
 
+    @pytest.mark.long
     def test_commands_on_the_database(self):
         for prefix in self.namespaces():
             self.check("MSET", prefix + "a", 1, prefix + "b]", 2, "rq:c", 3, "d", 4)

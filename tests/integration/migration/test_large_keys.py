@@ -105,6 +105,7 @@ class Base(harness.ProxyTest):
 class Following(Base):
     @pytest.mark.core
     @pytest.mark.asan
+    @pytest.mark.long
     def test_every_type_moves_while_it_changes(self):
         self.both(("PEXPIREAT", self.create(*large_keys.TYPES), 4000000000000), ("SET", TAG + "small", 1))
         self.start()
@@ -318,6 +319,7 @@ class Interruptions(Base):
         self.crash(self.target)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_the_target_learns_the_new_primary_of_the_source(self):
         """Otherwise, the slot has no owner there once the former primary returns, and every part is rejected."""
         (replica,) = self.cluster.replicas_of(self.source)

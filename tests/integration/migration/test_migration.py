@@ -327,6 +327,7 @@ class Migration(harness.ProxyTest):
         self.check_integrity()
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_watch_outlasts_an_outage_of_the_metadata_service(self):
         self.start_paused(1000)
         argv = [bin_path("keyway-cli"), "ops", "watch", "--meta", ",".join(self.meta.addresses())]

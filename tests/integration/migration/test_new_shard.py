@@ -33,6 +33,7 @@ def add_empty_shard(service, primary, replicas):
 
 class Joining(unittest.TestCase):
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_late_heartbeat_of_its_replica_does_not_demote_it(self):
         """Two nodes share two connections, so a heartbeat from before CLUSTER REPLICATE can arrive after a newer one."""
         cluster = harness.Cluster(1)

@@ -131,6 +131,7 @@ class SlowSteps(harness.ProxyTest):
         self.assertEqual(self.source("KEYS", "keyway:*"), [])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_batch_that_fails_in_its_second_slot_keeps_the_expiry_times_of_the_first(self):
         self.source("SET", "k4906", "kept")  # in the next slot
         self.migrate("k13", {RESTORE: [0.02, LATE_S]}, slots=2)
@@ -151,6 +152,7 @@ class SlowSteps(harness.ProxyTest):
         self.check_reported("k17", {text: itertools.repeat(1.7) for text in (RESTORE, LIST_NODES, LIST_CLIENTS, IMPORT)})
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_slow_window_is_followed_by_a_smaller_one(self):
         """Transactions wait for the whole window."""
         sizes = self.migrate("c", {IMPORT: itertools.repeat(LATE_S), FIX_EXPIRY: [LATE_S]}, slots=64)

@@ -134,6 +134,7 @@ class ProxyProtocol(ListenerTest):
         self.assertIsNone(self.client()("GET", "smuggled"))
         self.wait_for_log("its PROXY protocol header is missing")
 
+    @pytest.mark.long
     def test_optional_header_and_timeout(self):
         proxy = self.start_proxy({"workers": 1, "proxy-protocol-from": TRUSTED})
         stalled = self.dial(b"PROXY TCP4", proxy.port)

@@ -42,6 +42,7 @@ class ManyArguments(ComparisonTest):
             self.assertNotIsInstance(reply, ReplyError)
         return (self.proxy.cpu_seconds() - began) / count
 
+    @pytest.mark.long
     def test_cost_per_name(self):
         costs = {name: [self.seconds_per_name(case, count) for count in (FEW, MANY)] for name, case in CASES.items()}
         print(*("%s: %.1f and %.1f us" % (name, few * 1e6, many * 1e6) for name, (few, many) in costs.items()), sep="\n")

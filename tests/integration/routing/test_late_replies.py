@@ -64,6 +64,7 @@ class LateReplies(harness.ProxyTest):
         self.assertEqual(client("WAIT", 1, 0), 1)
         self.assertIsNone(self.relay.last_text)
 
+    @pytest.mark.long
     def test_blocking_command_behind_the_setup_of_its_connection(self):
         client = self.connect()
         self.relay.last_text = b"\r\n0.05"

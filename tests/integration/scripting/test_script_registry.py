@@ -217,6 +217,7 @@ class Registry(TwoProxies):
         self.assertIn("SCRIPT KILL", client.read().text)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_slow_reader_does_not_cause_kills(self):
         """Its script has finished, so a kill could only stop the script of another client."""
         client, admin, node = self.client(), self.client(), self.cluster.primary_of(0)

@@ -56,6 +56,7 @@ class ShardOutage(harness.ProxyTest):
                 self.assertEqual(c("EVALSHA", digest, 1, self.cluster.key(shard)), text[8:-1].encode())
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_script_loads_while_a_shard_is_frozen(self):
         self.check_scripts(harness.Server.freeze, harness.Server.thaw)
 

@@ -90,6 +90,7 @@ class SharedKey(ContentionTest):
     @pytest.mark.core
     @pytest.mark.asan
     @pytest.mark.tsan
+    @pytest.mark.long
     def test_clients_of_all_workers_share_a_batch_but_not_their_errors(self):
         wrong_type, users = self.user(), [self.user(shard) for shard in (PARTICIPANT, OTHER) * 4]
         self.c.ok("SADD", wrong_type, "m")
@@ -201,14 +202,17 @@ class Overload(ContentionTest):
         self.assertEqual([reply() for reply in stalled], [[0, 0]] * len(stalled))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_large_transactions_take_turns_until_one_stalls(self):
         self.check_turns([self.write(3000, HOME) for _ in range(16)], self.write(100, OTHER))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_many_small_transactions_take_turns(self):
         self.check_turns([self.write(30, HOME) for _ in range(120)], self.write(2, OTHER))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_transactions_with_large_values_take_turns(self):
         large = multi(*[("SREM", self.user(shard), "x" * 3200000) for shard in (PARTICIPANT, HOME)])
         self.check_turns([large], self.write(100, OTHER))
@@ -228,6 +232,7 @@ class Overload(ContentionTest):
         self.assertLess(elapsed, 7, "each transaction has waited for another stall")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_slow_shard_gets_no_more_transactions(self):
         self.freeze(self.home)
         stalled = [send(self.client(), self.write(3000, HOME)) for _ in range(4)]
@@ -239,6 +244,7 @@ class Overload(ContentionTest):
         self.assertEqual(len(slots), 1)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_queue_does_not_multiply_a_short_timeout(self):
         clients = [self.coordinator_client(**{"request-timeout": 500}) for _ in range(30)]
         held = self.hold_after_commit(self.transfers["MULTI"])
@@ -280,6 +286,7 @@ class Overload(ContentionTest):
 
 class LongScript(FaultTest):
     @pytest.mark.core
+    @pytest.mark.long
     def test_rejected_heartbeats_do_not_postpone_script_kill_after(self):
         client = self.coordinator_client(**{"script-kill-after": 1000})
         self.addCleanup(self.home, "CONFIG", "SET", *self.home("CONFIG", "GET", "busy-reply-threshold"))

@@ -97,6 +97,7 @@ class Commands(ComparisonTest):
         self.assertError(replies[-1], "EXECABORT")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_commands_newer_than_redis_7_0(self):
         """A server that lacks one of them must reject it in the same way."""
         for command in (

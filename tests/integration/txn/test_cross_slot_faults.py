@@ -32,6 +32,7 @@ class HeldTransactions(FaultTest):
                 self.assertIn(self.balances(), ([100, 100], [70, 130]))  # the node may still run the paused step
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_coordinator_dies_after_commit(self):
         for kind, commands in self.transfers.items():
             with self.subTest(kind):

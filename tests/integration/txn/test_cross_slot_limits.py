@@ -253,6 +253,7 @@ class WithoutModule(LimitsTest):
             "XREAD BLOCK 1 STREAMS {a}s {b}s 0 5", "MSET a 1 b 2", "MGET a b", "DEL a b",
         )  # fmt: skip
 
+    @pytest.mark.long
     def test_a_script_that_cannot_start_gets_its_own_error(self):
         self.assertError(self.c("EVALSHA", "f" * 40, 2, "a", "b"), "NOSCRIPT")
         self.assertError(self.c("FCALL", "missing", 2, "a", "b"), "ERR Function not found")

@@ -55,6 +55,7 @@ class Scripts(ComparisonTest):
         )  # fmt: skip
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_forwarded_script_reaches_another_shard(self):
         read_first = "local n = redis.call('GET', ARGV[1]) redis.call('INCR', KEYS[1]) return {n, redis.call('INCR', ARGV[1])}"
         for resp in (2, 3):
@@ -136,6 +137,7 @@ class Scripts(ComparisonTest):
         ])  # fmt: skip
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_deleting_leaves_other_databases_alone(self):
         """Database 1 is spread across the shards, and database 2 is in one slot."""
         fill = [step for db in (2, 1, 0) for step in (("SELECT", db), ("MSET", *[arg for i in range(12) for arg in ("k%d" % i, db)]))]

@@ -39,6 +39,7 @@ class Replies(ComparisonTest):
 
     @pytest.mark.core
     @pytest.mark.asan
+    @pytest.mark.long
     def test_every_type_is_renamed_and_copied(self):
         dumps = [node.calls("dump") for node in self.cluster.nodes]
         for kind in large_keys.TYPES:
@@ -60,6 +61,7 @@ class Replies(ComparisonTest):
 
     @pytest.mark.core
     @pytest.mark.asan
+    @pytest.mark.long
     def test_commands_that_combine_values(self):
         self.load(*large_keys.SortedSet("a", 6000).fill(), *large_keys.SortedSet("b", 500).fill(), ("ZADD", "{c}small", 1, "m3"))
         self.load(*large_keys.Set("{a}s", 6000).fill(), *large_keys.Set("{b}s", 500).fill(), *large_keys.String("{a}bits", 5000).fill())
@@ -75,6 +77,7 @@ class Replies(ComparisonTest):
         self.same("SUNIONSTORE c {a}s {b}s", "SDIFFSTORE f c {b}s", "SORT f ALPHA STORE c", "LRANGE c 0 -1", "BITOP NOT c {a}bits", "GET c")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_forwarded_script_stores_a_large_result(self):
         script = "redis.call('INCR', ARGV[2]) redis.call('ZRANGESTORE', ARGV[1], KEYS[1], 0, ARGV[3]) return redis.call('INCR', ARGV[2])"
         self.load(*large_keys.SortedSet("a", 500).fill())
@@ -144,6 +147,7 @@ class DuringTheCopy(AttachedTest):
         self.assertEqual(c("KEYS", "*"), [b"b"])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_only_the_writers_of_its_keys_wait(self):
         neighbor = next(name for i in itertools.count() if slot_of(name := "key:%d" % i) == slot_of("b"))
         writer = self.enterContext(self.proxy.client())

@@ -401,6 +401,7 @@ class BlockedClients(LockTest):
 class HiddenModule(LockTest):
     NODE_CONFIG = {"notify-keyspace-events": "KEA"}
 
+    @pytest.mark.long
     def test_clients_cannot_see_or_run_the_module(self):
         self.through_lock(self.a, ("GET", self.a))
         self.assertError(self.c("KW.SLOTS", 0), "ERR unknown command")

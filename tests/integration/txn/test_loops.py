@@ -76,6 +76,7 @@ class Loops(ComparisonTest):
         return hops
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_each_kind_of_loop_takes_few_hops(self):
         ids = list(range(KEYS))
         for name, source in SOURCES.items():

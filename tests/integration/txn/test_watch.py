@@ -83,6 +83,7 @@ class Watch(harness.ReferenceTest):
             w.finish()
         self.assertEqual(self.client()("GET", "{cas}n"), b"160")
 
+    @pytest.mark.long
     def test_connections_are_reused(self):
         """1,000 transactions with WATCH open only a few backend connections."""
         node = self.cluster.owner(harness.slot_of("{reuse}k"))
