@@ -91,11 +91,11 @@ together(
     gate("asan", "The core tests on Valkey 9.1 under ASan", "./dev test asan valkey-9.1 core"),
     gate("three-hosts", "The Ansible collection on three hosts", f"{TEST} tests/hosts/test_three_hosts.py", paths=RELEASED),
     gate("demo-image", "The packages, and the image's demo", f"{TEST} tests/build/test_packages.py {IMAGE} -k 'test_packages or demo_cluster'", paths=RELEASED),
+    gate("tcl", "The Tcl test suite of Redis 7.0", f"{TEST} tcl", strict=True),
 )
 together(
     gate("tsan", "Tests with threads under TSan", "./dev test tsan unit", "./dev test tsan -n auto --dist=load -m 'tsan and not (release_only or slow)'"),
     gate("sweep", "Every command across slots on Redis 8.8", f"{TEST} redis-8.8 sweep", strict=True),
-    gate("tcl", "The Tcl test suite of Redis 7.0", f"{TEST} tcl", strict=True),
 )
 together(gate("timing", "Upper bounds on elapsed time", f"{TEST} --ignore {CHAOS} -n 2 -m 'timing and not (slow or packages or releases)'"))
 
