@@ -37,7 +37,8 @@ if(KEYWAY_TESTS)
     target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease/grant_and_expiry_rules.c)
   endforeach()
   # `./dev test` leaves the longest ones to CI. Elsewhere, they start first.
-  set(long_tests unit.disk unit.disk_scan unit.failover_plan unit.machine unit.raft_node unit.script_analysis unit.txn_sim)
+  set(long_tests unit.buffer unit.disk unit.disk_scan unit.failover_plan unit.keyspace_preamble unit.learner unit.machine
+      unit.migration_plan unit.raft_node unit.script_analysis unit.txn_sim)
   set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
   set_tests_properties(${long_tests} PROPERTIES COST 100)
   foreach(name txn/steps txn/crash_parking txn/hops txn/script_replay txn/loop_prefetch txn/cross_slot_commands txn/cross_slot_copies

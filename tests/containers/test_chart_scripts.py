@@ -132,6 +132,7 @@ class TestScripts(unittest.TestCase):
         self.release.start(META[2], "meta.sh", "run")
         wait_until(lambda: not is_needed(), 60, "the other pod to return")
 
+    @pytest.mark.long
     def test_guard_protects_members(self):
         for hosts, output in (
             (META + REDIS, "^$"),

@@ -157,6 +157,7 @@ class Deployment(EventsTest):
         self.assertEqual([self.failovers(2, kind) for kind in ("planned", "external")], [count + 1 for count in counts])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_pause_blocks_automatic_failover_until_resumed(self):
         start, count = self.last_id(), self.failovers(1, "down")
         self.addCleanup(self.cli, "failover", "resume")

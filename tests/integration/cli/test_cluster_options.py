@@ -166,6 +166,7 @@ class ThroughProxy(StableCluster):
         self.assertSuccess(self.bare("ops", "--credentials", path, "--tls=no"))
 
 
+@pytest.mark.long
 class WithoutService(CliTest):
     meta_nodes = 1
     shards = {"primaries": 2, "replicas": 0, "node_timeout": 15000}

@@ -38,6 +38,7 @@ class Bundle(AttachedTest):
 
 class Healthy(Bundle):
     @pytest.mark.core
+    @pytest.mark.long
     def test_has_every_process_and_no_secret_or_value(self):
         for node in self.cluster.nodes:
             node("CONFIG", "SET", "slowlog-log-slower-than", 20000, "masterauth", "canary-of-a-node")

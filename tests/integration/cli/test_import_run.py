@@ -56,6 +56,7 @@ class ImportTest(Transfer, harness.ProxyTest):
 
 class OneRun(ImportTest):
     @pytest.mark.core
+    @pytest.mark.long
     def test_cut_over_and_go_back_on_a_terminal(self):
         keyboard, terminal = os.openpty()
         for fd in (keyboard, terminal):
@@ -80,6 +81,7 @@ class OneRun(ImportTest):
         self.assertEqual(self.source("INCR", "newer"), 2)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_verify_says_yes_or_no_while_clients_write(self):
         r, new = random.Random(harness.SEED), self.client()
         self.fill("'ZADD', 'board', i, member", 2000, "player:")
@@ -168,6 +170,7 @@ class OneRun(ImportTest):
         self.assertGreater(time.monotonic() - begun, 17 * 0.004 / 0.04)  # pages, their round trip, and the share
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_overwrite_still_applies_after_a_difference(self):
         self.send("SET a 1")
         follower = self.follow("--overwrite")
@@ -234,6 +237,7 @@ class OneRun(ImportTest):
         self.assert_equal()
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_interrupted_copy_does_not_replace_newer_data(self):
         names = ["added", *("key:%d" % n for n in range(1, 50))]
         for how in (signal.SIGINT, signal.SIGKILL):
@@ -271,6 +275,7 @@ class OneRun(ImportTest):
             self.assertEqual(self.client()("GET", "a"), b"7")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_resumed_export_does_not_take_setrange_for_a_probe(self):
         self.client().ok("SET", "a", 1)
         self.run_cli(0, "--no-follow", command="export")
@@ -290,15 +295,18 @@ class OneRun(ImportTest):
         self.assertEqual(new("GET", "a"), written)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_setrange_prevents_resuming(self):
         self.assert_write_prevents_resuming("SETRANGE", "a", 0, 7)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_write_without_keys_prevents_resuming(self):
         self.assertNoErrors(self.client().pipeline([("SELECT", 1), ("SET", "a", 7)]))
         self.assert_write_prevents_resuming("SWAPDB", 0, 1, command="export")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_command_that_the_source_lacks_prevents_resuming(self):
         self.require("MSETEX")
         with open(os.path.join(self.directory, "renames.conf"), "w") as file:
@@ -307,6 +315,7 @@ class OneRun(ImportTest):
         self.assert_write_prevents_resuming("MSETEX", 1, "a", 7)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_resuming_does_not_replace_newer_functions(self):
         code, new = "#!lua name=app\nredis.register_function('version', function() return %d end)", self.client()
         self.addCleanup(new, "FUNCTION", "FLUSH")
@@ -325,6 +334,7 @@ class OneRun(ImportTest):
             self.assertEqual(new("FCALL", "version", 0), 3)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_functions_that_cannot_be_listed_are_not_replaced(self):
         code, old = "#!lua name=app\nredis.register_function('version', function() return %d end)", self.client()
         self.addCleanup(old, "FUNCTION", "FLUSH")
@@ -337,6 +347,7 @@ class OneRun(ImportTest):
         self.assertEqual(self.source("FCALL", "version", 0), 7)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_export_wakes_a_server_whose_reply_is_late(self):
         class LateReply(DelayRelay):
             """Holds the reply to RESTORE until an empty command arrives."""
@@ -359,6 +370,7 @@ class OneRun(ImportTest):
         self.assert_equal()
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_only_a_role_change_of_the_target_counts_as_lost_writes(self):
         """Its first replica also gives it a new replication ID."""
         self.client().ok("SET", "a", 1)
@@ -502,6 +514,7 @@ class OneRun(ImportTest):
 
 class Source(ImportTest):
     @pytest.mark.core
+    @pytest.mark.long
     def test_no_fork_no_acknowledgment_and_no_delayed_shutdown(self):
         self.send("CONFIG SET repl-diskless-sync-delay 60 shutdown-timeout 600")
         follower = self.follow()

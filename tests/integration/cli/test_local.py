@@ -52,6 +52,7 @@ class LocalTest(unittest.TestCase):
 
 class Lifecycle(LocalTest):
     @pytest.mark.core
+    @pytest.mark.long
     def test_up_down_up_keeps_data_and_ports(self):
         local = self.new_cluster()
         self.assertSuccess(local.up(), "127.0.0.1:%d" % local.port)

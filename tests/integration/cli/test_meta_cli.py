@@ -37,6 +37,7 @@ class Status(CliTest):
         self.healthy()
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_tables(self):
         result = self.healthy()
         leader = self.meta.leader()
@@ -50,6 +51,7 @@ class Status(CliTest):
         self.assertEqual([line for line in result.stdout.split("\n") if len(line) > 80 and "!" not in line], [])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_json(self):
         status = json.loads(self.healthy("--json").stdout)
         self.assertEqual((status["state"], status["reasons"]), ("healthy", []))
@@ -300,6 +302,7 @@ class Tools(AttachedTest):
                 node.client().ok("CONFIG", "SET", name.replace("_", "-"), value)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_doctor_on_healthy_cluster(self):
         self.configure(maxmemory="1gb")
         try:
@@ -367,6 +370,7 @@ class Tools(AttachedTest):
             c.ok("SET", self.cluster.key(1, "used"), 1, "PX", 3600000)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_slots(self):
         self.fill()
         try:

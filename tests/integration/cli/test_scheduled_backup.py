@@ -16,6 +16,7 @@ SCRIPT = os.path.join(harness.REPO, "ansible/roles/keyway_operations/files/sched
 
 @pytest.mark.core
 @pytest.mark.once
+@pytest.mark.long
 class ScheduledBackupTest(AttachedTest):
     def test_retention_deletes_only_its_own_expired_backups(self):
         directory = pathlib.Path(harness.temp_dir("scheduled"))

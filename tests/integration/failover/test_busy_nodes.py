@@ -66,6 +66,7 @@ class BusyNodes(harness.ProxyTest):
         wait_until(lambda: int(self.primary.info("keyway")["keyway_lease_stamp"]) > stamp + 3000, 30, "a lease to pass")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_stalled_primary_finishes_its_requests(self):
         clients, reader = [self.connect() for _ in range(20)], self.connect()
         reads = self.primary.calls("strlen")

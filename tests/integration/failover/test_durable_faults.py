@@ -137,6 +137,7 @@ class Quorum(Base):
         self.assertIs(self.primary(0), primary, "a replica was promoted without a quorum")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_waits_for_the_replica_that_has_the_write(self):
         """The guarantee still holds after the setting is disabled and the proxy has stopped."""
         primary, ahead, lagging = self.diverge()
@@ -178,6 +179,7 @@ class Quorum(Base):
         wait_until(lambda: self.primary(0) is ahead, 30, "the up-to-date replica to be promoted")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_replicas_do_not_copy_a_restarted_primary(self):
         """The primary is configured to start a full sync immediately, and the leader restarts in the meantime."""
         primary, ahead, lagging = self.diverge()

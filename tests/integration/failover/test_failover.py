@@ -54,6 +54,7 @@ class InFlight(Base):
         self.assertEqual(c.read_n(len(keys)), [b"v" + k.encode() for k in keys])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_writes_in_flight_are_in_doubt_and_never_repeated(self):
         c = self.client()
         key = self.cluster.key(1, "counter-in-flight")

@@ -80,6 +80,7 @@ class HealthTest(CliTest):
 
 class Credentials(HealthTest):
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_stale_password_is_reported_and_a_new_one_restores_failover(self):
         self.start_meta()
         primary, replica = self.start_cluster()
@@ -192,6 +193,7 @@ class DeniedCommands(HealthTest):
         self.assertFalse(is_primary(replica))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_revoked_command_hands_the_shard_back_to_redis(self):
         self.start_meta()
         first, second, replica, other_replica = self.start_cluster(primaries=2)
@@ -208,6 +210,7 @@ class DeniedCommands(HealthTest):
         self.wait_status(HEALTHY)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_the_commands_of_the_promotion_script_are_checked(self):
         self.start_meta()
         _, replica = self.start_cluster()
@@ -215,6 +218,7 @@ class DeniedCommands(HealthTest):
         self.assertSuccess(self.attach(), "denies CLUSTER ADDSLOTSRANGE, CLUSTER DELSLOTSRANGE, KW.HANDOVER")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_no_replica_is_promoted_by_a_script_that_could_yield(self):
         """The node allows what the access check asks about, as if the command had been revoked after the last check."""
         self.start_meta()
@@ -495,6 +499,7 @@ class Down(HealthTest):
         wait_until(lambda: primary("DBSIZE") == 1, 30, "the old primary to copy the key")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_dead_shard_is_down(self):
         self.start_meta()
         first, second = self.start_cluster(primaries=2, replicas=0)

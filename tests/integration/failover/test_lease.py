@@ -363,6 +363,7 @@ class EmptyRestart(Base):
     CONFIG = harness.NO_PERSISTENCE
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_primary_that_restarts_empty_is_not_copied(self):
         self.service.kill()
         self.primary.restart()
@@ -585,6 +586,7 @@ class PostponedWrites(Base):
         self.assertWrites(WRITES)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_restarted_member_with_a_complete_file_is_promoted(self):
         self.service.keyway("PUT", "families", "durable-1", "1")
         self.write_and_cut_off()

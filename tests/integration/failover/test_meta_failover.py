@@ -307,6 +307,7 @@ class Planned(Base):
                 self.assertNoErrors(c.pipeline(batch))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_to_a_named_replica(self):
         old = self.primary(1)
         replica = self.cluster.replicas_of(old)[0]

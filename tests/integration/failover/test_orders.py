@@ -220,6 +220,7 @@ class IdleProxy(Base):
     DIRECTIVES = {"workers": 1}
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_later_durable_write_is_not_in_doubt(self):
         successor = self.kill_primary()
         monitor = self.enterContext(successor.client(timeout=30))
@@ -259,6 +260,7 @@ class IdleProxy(Base):
 
 class Claims(Base):
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_demoted_primary_takes_over_again_without_the_service(self):
         successor, syncs = self.kill_primary(), self.full_syncs()
         self.service.kill()

@@ -167,11 +167,13 @@ class Repromoted(Base):
         return reply
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_durable(self):
         for proxy_notices in (False, True):
             self.assertError(self.lose_write(lambda c: c.cmd("SET", "k", "new"), proxy_notices), "INDOUBT")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_wait(self):
         def send(c):
             c.ok("CONFIG", "SET", "durable", 0)

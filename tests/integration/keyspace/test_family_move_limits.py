@@ -106,6 +106,7 @@ class Copies(LimitsTest):
             self.assertEqual(change.finish(), b"OK")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_hash_outlives_its_expired_field(self):
         keys = ["app:%d:hash" % i for i in range(2000)]
         self.c.pipeline([("HSET", key, "kept", 1, "expires", 1) for key in keys])
@@ -117,6 +118,7 @@ class Copies(LimitsTest):
             self.assertEqual((self.c("EXISTS", *keys), len(self.stored())), (len(keys), len(keys)))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_large_keys_keep_arriving(self):
         self.c.ok("SET", "app:1:a", 1)
         change, count = self.start_change(*SET), 0

@@ -52,6 +52,7 @@ class Gate(socketserver.ThreadingTCPServer):
 
 class Moves(MovesTest):
     @pytest.mark.core
+    @pytest.mark.long
     @pytest.mark.asan
     @pytest.mark.tsan
     def test_no_write_is_lost(self):

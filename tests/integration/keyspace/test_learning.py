@@ -84,6 +84,7 @@ class Placement(QueueTest):
 
 
 @pytest.mark.core
+@pytest.mark.long
 class Invisible(QueueTest):
     def test_a_function_is_confined_only_by_the_clients_own_tag(self):
         pay = "redis.call('DECRBY', keys[1], 6) for i = 1, 6 do redis.call('INCR', 'seller:' .. i) end return 1"
@@ -175,6 +176,7 @@ class StoredNames(QueueTest):
 
 
 @pytest.mark.core
+@pytest.mark.long
 class Certain(QueueTest):
     @pytest.mark.long
     def test_a_cache_with_the_queues_prefix_stays_distributed_in_any_order(self):

@@ -130,6 +130,7 @@ class Invisible(LearningTest):
             self.assertEqual([c("EXEC") for c in clients], [None, None])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_scripts_keep_their_results(self):
         """Each script increments a key of the queue, whose name it does not declare."""
         scripts = [

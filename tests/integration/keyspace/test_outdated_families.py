@@ -72,6 +72,7 @@ class OutdatedProxy(MovesTest):
             wait_until(lambda: c("GET", "other") is None and replica.calls("get") > served, 10, "a read from the replica")
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_scripts_list_every_key(self):
         self.c.ok("HSET", KEY, "data", 1)
         self.c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=list\nredis.register_function('list', function(_, args) return redis.call('KEYS', args[1]) end)")

@@ -51,6 +51,7 @@ def generate(r):
 
 
 @pytest.mark.core
+@pytest.mark.long
 class ScriptNames(harness.ReferenceTest):
     NODE_TIMEOUT = 60000
 

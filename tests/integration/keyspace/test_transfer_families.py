@@ -325,6 +325,7 @@ class Import(TransferTest):
         self.assertIn("could replace newer data", self.finish(self.start("import", "--no-follow"), 1))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_numbered_database_resumes_in_a_busy_cluster(self):
         def resume(status):
             self.other("INCR", "a")

@@ -70,6 +70,7 @@ class LockEmulationTest(MetaTest):
 
 class Commands(LockEmulationTest):
     @pytest.mark.core
+    @pytest.mark.long
     def test_one_holder_across_proxies(self):
         other = self.client(1)
         self.assertEqual(self.c("SET", "lock:a", "ann", "NX", "PX", LONG), b"OK")
@@ -181,6 +182,7 @@ class Commands(LockEmulationTest):
         self.assertEqual(errors, [])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_redis_py(self):
         """django-redis and Celery use the same Lock class."""
         client, other = (redis.Redis(port=proxy.port, socket_timeout=20) for proxy in self.proxies)

@@ -223,6 +223,7 @@ class Keepalive(LockProxyTest):
         self.assertGreater(time.monotonic() - started, 5.2)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_options_in_any_order(self):
         """An option is not a lock name, for the service or for the user's permissions."""
         self.c.ok("ACL", "SETUSER", "orderly", "on", ">pw", "+@all", "~any:*")
@@ -540,6 +541,7 @@ class Failures(LockProxyTest):
         self.contend(lambda node: node.stop(), lambda node: node.cont(), 2)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_waiters_keep_their_places(self):
         self.c.ok("LOCK", "ACQUIRE", "kept", "OWNER", "ann", "PX", LONG)
         clients = [self.waiter("kept", "o%d" % i) for i in range(5)]

@@ -128,6 +128,7 @@ class FailedBatches(harness.ProxyTest):
         self.assertEqual(self.c("MGET", *self.names), [None, b"new"] + [b"old"] * 8)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_deleted_keys_stay_deleted(self):
         allow = self.fail_in_part("partial")
         self.check_deletion(self.source, allow)
@@ -188,6 +189,7 @@ class FailedBatches(harness.ProxyTest):
         self.check_deleted(names)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_the_successor_of_the_target_lists_the_migrated_keys(self):
         """Redis 8.8 hides the keys of slots that it neither owns nor imports, and does not replicate that mark."""
         self.start_slowly("listed")

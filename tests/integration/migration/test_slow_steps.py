@@ -82,6 +82,7 @@ class SlowSteps(harness.ProxyTest):
         return list(sizes.values())
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_late_correction_of_expiry_times_is_repeated(self):
         self.migrate("b", {RESTORE: itertools.repeat(0.02), FIX_EXPIRY: [LATE_S]})
 

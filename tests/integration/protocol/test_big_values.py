@@ -47,6 +47,7 @@ def read_digest(client, size):
 
 
 @pytest.mark.core
+@pytest.mark.long
 class BigValues(harness.ProxyTest):
     PRIMARIES = 2
     DIRECTIVES = {"workers": 1, "request-timeout": 30000}

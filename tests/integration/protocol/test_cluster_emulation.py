@@ -510,6 +510,7 @@ class Clients(Emulation):
             rc.cluster_meet("127.0.0.1", 1)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_redis_py(self):
         with RedisCluster(host=harness.HOST, port=self.proxies[1].cluster_port) as rc:
             self.assertEqual({node.name for node in rc.get_primaries()}, set(self.names))

@@ -284,6 +284,7 @@ TWO_SHARDS = {
 
 @pytest.mark.core
 @pytest.mark.checker
+@pytest.mark.long
 class EveryKeyedCommand(ComparisonTest):
     NODE_CONFIG = FAST_TIMERS
     SHARED_SETTINGS = {"databases-spread": "5"}

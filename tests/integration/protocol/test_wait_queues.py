@@ -159,6 +159,7 @@ class WithModule(Sharing, Base):
         return clients
 
     @pytest.mark.core
+    @pytest.mark.long
     @pytest.mark.asan
     def test_the_longest_waiting_client_is_served_first(self):
         key, second = self.key, self.start_proxy({**self.DIRECTIVES, "workers": 2})
@@ -181,6 +182,7 @@ class WithModule(Sharing, Base):
                 self.assertEqual([numbers(c.read()) for c in clients[25:]], [[n] for n in range(25, len(clients))])
 
     @pytest.mark.core
+    @pytest.mark.long
     @pytest.mark.asan
     def test_clients_can_leave_at_every_stage(self):
         """The clients of the first proxy are on the node or asleep. Those of the second wait for their turn."""

@@ -120,6 +120,7 @@ class HotReadTest(harness.ProxyTest):
 
 @pytest.mark.core
 @pytest.mark.tsan
+@pytest.mark.long
 class Sharing(HotReadTest):
     def test_identical_reads_share_a_request_but_are_counted_per_client(self):
         port = harness.free_port()

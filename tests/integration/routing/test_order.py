@@ -116,6 +116,7 @@ class Order(harness.ProxyTest):
         return rounds
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_incr_is_strictly_increasing(self):
         key = b"{%s}counter" % TAG.encode()
 

@@ -82,6 +82,7 @@ class Cursors(harness.ProxyTest):
 
 
 @pytest.mark.core
+@pytest.mark.long
 class ReplicaReads(harness.ProxyTest):
     NODE_TIMEOUT = 1000
     PRIMARIES = 2

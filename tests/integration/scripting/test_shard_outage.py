@@ -64,6 +64,7 @@ class ShardOutage(harness.ProxyTest):
         self.check_scripts(harness.Server.kill, harness.Server.restart)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_script_is_found_while_the_leader_stalls(self):
         first, second, leader = self.connect(), self.connect(), self.meta.leader()
         digest = first.ok("SCRIPT", "LOAD", "return 'found'")

@@ -42,6 +42,7 @@ class UnusedKeys(ComparisonTest):
                     self.assertSameReplies(("FUNCTION", "LOAD", "REPLACE", LIBRARY), ("SELECT", database), *self.calls(key, other))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_full_shard_does_not_fail_calls_for_other_shards(self):
         self.c.ok("FUNCTION", "LOAD", "REPLACE", LIBRARY)
         self.configure(self.node_of("b"), "maxmemory", 1)

@@ -77,6 +77,7 @@ class SharedKey(ContentionTest):
         return super().ready_proxy(**{"workers": 3, **directives})
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_shared_key_is_not_locked(self):
         user = self.user()
         self.heat(self.score)
@@ -218,6 +219,7 @@ class Overload(ContentionTest):
         self.check_turns([large], self.write(100, OTHER))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_the_backlog_of_a_stalled_shard_delays_others_only_once(self):
         client = self.coordinator_client()
         self.freeze(self.home)
@@ -320,6 +322,7 @@ class DistantReplica(FaultTest):
         self.relay.seconds = 0.25
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_slow_commit_is_not_mistaken_for_a_crash(self):
         """A new primary would record each attempt, and run only one such transaction at a time."""
         self.relay.seconds = 0.5
@@ -333,6 +336,7 @@ class DistantReplica(FaultTest):
         self.assertFalse([step for step in steps if b"repeated " in step])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_later_transactions_do_not_extend_the_wait_for_it(self):
         def start(number):
             client = self.client()
@@ -414,6 +418,7 @@ class OneConnection(ContentionTest):
         return client
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_only_commands_for_its_slots_wait(self):
         unrelated = self.cluster.key(OTHER, "unrelated")
         client = self.hold(("INCR", self.a), ("INCR", unrelated), ("GET", self.b))
@@ -423,6 +428,7 @@ class OneConnection(ContentionTest):
         self.assertEqual(client.read_n(4), [[70, 130], 71, 1, b"130"])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_received_commands_run_after_a_disconnect(self):
         """The client does not read its replies. The home node shows what a single server does."""
         for how in ("close", "reset", "half-close"):
@@ -467,6 +473,7 @@ class OneConnection(ContentionTest):
                 self.assertNoErrors(client.read_n(len(commands) + 2))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_pipelined_transactions_share_a_commit_in_order(self):
         merged = self.stat("cross_slot_merged")
         replies = self.c.pipeline(self.transfers["MULTI"] * 20 + [("GET", self.b)] + self.transfers["MULTI"])
@@ -484,6 +491,7 @@ class OneConnection(ContentionTest):
         self.assertEqual(client.read(), [71, 1])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_proxy_dies_in_a_merged_batch(self):
         users = [self.user(shard) for shard in (PARTICIPANT, OTHER) * 5]
         commands = [command for user in users for command in multi(("DECR", self.a), ("INCR", user))]
@@ -513,6 +521,7 @@ class SharedKeyInScripts(ContentionTest):
         return reply
 
     @pytest.mark.core
+    @pytest.mark.long
     @pytest.mark.asan
     def test_shared_key_is_not_locked(self):
         user = self.user()

@@ -400,6 +400,7 @@ class InSyncSet(FaultTest):
         wait_until(lambda: members() == count, 30, "%d replicas to be in sync" % count)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_replica_without_a_link_does_not_hold_up_transactions(self):
         self.cut_replication(self.participant)
         self.addCleanup(self.replicas[self.participant], "CONFIG", "SET", "masterauth", self.participant.password)

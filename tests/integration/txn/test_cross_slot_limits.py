@@ -105,6 +105,7 @@ class WithModule(LimitsTest):
             self.assertEqual(self.compare(*clients, steps), [])
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_full_shard_rejects_a_transaction_before_it_starts(self):
         self.fill_keys()
         for key in "ab":
@@ -124,6 +125,7 @@ class WithModule(LimitsTest):
         self.assertEqual(self.run_steps(multi("STRLEN a", "STRLEN b")), [60000001] * 2)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_allkeys_eviction_policies(self):
         self.fill_keys()
         node = self.node_of("b")
