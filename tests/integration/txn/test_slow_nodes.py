@@ -148,6 +148,10 @@ class Steps(harness.ProxyTest):
         return self.step("apply", key, key, 0, 2, slot_of(key), encode("DEL", key), flags=["repeated", *flags])
 
     def test_a_finished_transaction_drops_its_reservations(self):
+        # The FLUSHALL that empties a pooled cluster reserves the whole node for a moment.
+        wait_until(lambda: self.step("lock", self.key, since_ms=2) == b"OK", what="the reservation of FLUSHALL to expire")
+        self.assertEqual(self.step("release", self.key), b"OK")
+
         self.assertEqual(self.step("lock", self.key, reserve_ms=1000), b"OK")
         self.assertEqual(self.step("apply", self.key, 0), b"OK")
         self.assertEqual(self.step("lock", self.key, since_ms=2), b"OK")
