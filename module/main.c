@@ -19,9 +19,13 @@
 #include "module/mover/slot_copies.h"
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
+#include "module/server/calls.h"
 #include "module/server/catalog.h"
 #include "module/server/clients.h"
 #include "module/server/info.h"
+#include "module/server/replication.h"
+#include "module/server/safety_steps.h"
+#include "module/server/settings.h"
 #include "module/server/stable_slots.h"
 #include "module/startup_settings_check.h"
 #include "module/subscriber_counts.h"
@@ -68,7 +72,21 @@ static void recheck_keys(bool are_replaced) {
     kw_queues_tick();
 }
 
+/* Retries the failed safety steps that nothing else repeats, and clears those whose danger is over. */
+static void review_safety_steps(void) {
+    kw_safety_report(KW_SAFETY_LEASE_FILE, kw_lease_file_is_unsaved());
+    if (kw_safety_has_failed(KW_SAFETY_CHANGE_HISTORY))
+        kw_safety_report(KW_SAFETY_CHANGE_HISTORY, kw_replication_has_abandoned_history());
+    if (!kw_server_is_replica()) kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
+    if (!kw_fenced) kw_safety_report(KW_SAFETY_CLUSTER_BUS, false);
+    if (!kw_fenced && !kw_handover_is_source) kw_safety_report(KW_SAFETY_NODE_TABLE, false);
+    if (!kw_lease->enabled) kw_safety_report(KW_SAFETY_ELECTIONS, false);
+    if (kw_safety_has_failed(KW_SAFETY_ELECTIONS)) kw_setting_prevent_elections();
+    if (kw_safety_has_failed(KW_SAFETY_IDENTITY)) kw_identity_invalidate();
+}
+
 static void on_timer(void) {
+    review_safety_steps();
     kw_handover_tick(true);
     kw_divergence_tick();
     if (kw_lease_file->is_diverged) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
@@ -105,6 +123,10 @@ static void on_loading(uint64_t phase) {
     kw_divergence_on_loading(phase);
     kw_aof_on_loading(phase == RM_LOADING_ENDED);
     kw_databases_on_loading();
+    if (phase == RM_LOADING_FROM_PRIMARY) { /* the data that these steps should have protected is gone */
+        kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
+        kw_safety_report(KW_SAFETY_REPLAY, false);
+    }
     recheck_keys(true);
 }
 
@@ -142,6 +164,8 @@ static void print_state(rm_info_context *info) {
     kw_lease_print_info(info);
     kw_aof_print_info(info);
     rm.InfoAddFieldLongLong(info, "diverged", kw_divergence_check());
+    kw_safety_report(KW_SAFETY_LEASE_FILE, kw_lease_file_is_unsaved()); /* a failover must see it at once */
+    kw_safety_print_info(info);
     kw_families_print_info(info);
     kw_stall_print_info(info);
     if (kw_startup_aof_is_unsaved()) rm.InfoAddFieldLongLong(info, "appendonly_unsaved", 1);

@@ -327,7 +327,7 @@ static void on_job(kw_job_event event, const char *name, int first_slot, const k
 }
 
 void kw_handover_tick(bool is_timer) {
-    kw_setting_prevent_yield(false); /* in case a script has ended before its YIELD */
+    (void)kw_setting_prevent_yield(false); /* in case a script has ended before its YIELD */
     if (kw_handover_is_unreplicated) kw_handover_replicate();
     if (state.stage == IDLE) return;
     if (state.stage == EXPORTING && state.requested && rm.AvoidReplicaTraffic()) {
@@ -395,7 +395,9 @@ static int handover_command(rm_context *context, rm_string **argv, int argc) {
     } else if (argc == 2 && is_valkey && kw_text_is(action, "cancel")) {
         kw_atomic_cancel_import();
     } else if (argc == 2 && (kw_text_is(action, "noyield") || kw_text_is(action, "yield"))) {
-        kw_setting_prevent_yield(kw_text_is(action, "noyield"));
+        if (!kw_setting_prevent_yield(kw_text_is(action, "noyield")))
+            return rm.ReplyWithError(context, "ERR cannot set 'busy-reply-threshold', so a promotion is not safe. "
+                                              "Do not rename the CONFIG command");
     } else if (argc == 2 && kw_text_is(action, "end")) {
         kw_handover_reset();
     } else if (argc != 1 && (argc != 7 || !kw_text_is(action, "permit") || !read_permit(argv + 2))) {

@@ -8,6 +8,7 @@
 
 #include "module/server/calls.h"
 #include "module/server/info.h"
+#include "module/server/safety_steps.h"
 #include "module/server/settings.h"
 
 static char config_file[PATH_MAX]; /* "" if the server has none */
@@ -28,8 +29,7 @@ void kw_startup_allow_replay(void) {
     if (done) return;
     done = true;
     if (!has_aof() || !kw_setting_default_user_is_locked_out()) return;
-    if (kw_call_succeeded(rm.Call(kw_context, "ACL", "cccc", "SETUSER", "default", "~*", "+@all"),
-                          "let the default user replay the append-only file"))
+    if (kw_safety_check_call(KW_SAFETY_REPLAY, rm.Call(kw_context, "ACL", "cccc", "SETUSER", "default", "~*", "+@all")))
         rm.Log(kw_context, "warning",
                "Gave the disabled default user all permissions, because the server would otherwise skip transactions "
                "in its append-only file. Change its rule to 'user default off ~* &* +@all'.");

@@ -15,6 +15,7 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
@@ -106,6 +107,8 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     doctor->is_attached = kw_redis_map_int(status.status, "attached", 0) != 0;
     check_failover_pause(doctor, kw_redis_map_int(status.status, "failover_pause_ms", 0));
     add_culprit(doctor, kw_redis_map_string(status.status, "culprit"));
+    KW_REDIS_FOREACH (step, kw_redis_map_get(status.status, "failed_safety_steps"))
+        kw_cli_doctor_add(doctor, KW_FAULT_SAFETY_STEP, kw_redis_string(step), NULL, NULL);
     check_proxies(doctor, status.proxies);
     check_in_sync_sets(doctor);
     check_restore(doctor);
@@ -165,6 +168,17 @@ static void check_module(struct kw_cli_doctor *doctor) {
     }
 }
 
+/* The metadata service reports these for the cluster that is attached to it. */
+static void check_safety_steps(struct kw_cli_doctor *doctor) {
+    for (unsigned node = 0; node < doctor->pool->count && !doctor->is_attached; node++) {
+        const char *info = kw_cli_doctor_info(doctor, node), *address = doctor->pool->nodes[node].topo->addr, *text;
+        struct kw_node_info parsed;
+        (void)kw_node_info_parse(&parsed, info, strlen(info));
+        for (unsigned i = 0; (text = kw_node_info_failed_step(&parsed, i)) != NULL; i++)
+            kw_cli_doctor_add(doctor, KW_FAULT_SAFETY_STEP, KW_CLI_TEXT("Redis node %s %s", address, text), NULL, NULL);
+    }
+}
+
 static void check_parked(struct kw_cli_doctor *doctor) {
     for (unsigned i = 0; i < doctor->pool->shard_count; i++) {
         unsigned node = doctor->pool->primaries[i];
@@ -201,6 +215,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_check_shards(doctor);
     kw_cli_doctor_check_nodes(doctor);
     check_module(doctor);
+    check_safety_steps(doctor);
     check_parked(doctor);
     check_cross_slot(doctor);
     kw_cli_doctor_check_large_keys(doctor);

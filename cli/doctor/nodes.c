@@ -286,7 +286,9 @@ static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *
     else if (strncmp(failure, "NOPERM", 6) == 0)
         kw_cli_line_add(&doctor->skipped, "Writes on %s, because EVAL is denied on that node.", node->topo->addr);
     const char *info = kw_cli_doctor_info(doctor, (unsigned)(node - doctor->pool->nodes));
-    if (error.len == 0 && strstr(info, "keyway_lease_unsaved:1") != NULL)
+    struct kw_node_info parsed;
+    (void)kw_node_info_parse(&parsed, info, strlen(info));
+    if (error.len == 0 && kw_node_info_has_failed(&parsed, KW_SAFETY_LEASE_FILE))
         kw_str_append_text(&error, KW_WRITE_PROBE_UNSAVED);
     check_users(doctor, node, slot, &error);
     if (error.len > 0) {

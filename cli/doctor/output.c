@@ -26,6 +26,7 @@ static const struct fault_texts {
                            "A primary without a lease rejects commands with keys. Start a majority of the metadata "
                            "nodes, and any replica that is down."},
     [KW_FAULT_WRITES] = {"writes-rejected", "", "", "Clients cannot write to the keys of this shard."},
+    [KW_FAULT_SAFETY_STEP] = {"safety-step-failed", "", "", "The data is at risk until you fix this."},
     [KW_FAULT_RESTART] = {"restart-loses-data", "", "", "Fix this before the node restarts."},
     [KW_FAULT_PARKED] = {"transaction-parked", "has keys that a parked transaction has locked",
                          "have keys that a parked transaction has locked",

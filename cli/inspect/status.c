@@ -298,6 +298,7 @@ static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *l
     status->operations = fetch_list(status, link, "OPS");
     add_down_shards(status);
     add_problems(status, "shard_problems");
+    add_problems(status, "failed_safety_steps");
     add_problems(status, "problems");
     check_cluster(status);
     check_proxies(status);

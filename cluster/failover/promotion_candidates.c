@@ -92,7 +92,8 @@ const char *kw_candidate_check(const struct kw_failover_input *input, const stru
         return "its replicas have not loaded the Keyway module and would ignore cross-slot locks (add 'loadmodule' for "
                "keyway.so to their configuration and restart them)";
     }
-    if (info->lease_unsaved && is_planned(input)) return "its replicas cannot update their lease files";
+    if (kw_node_info_has_failed(info, KW_SAFETY_LEASE_FILE) && is_planned(input))
+        return "its replicas cannot update their lease files";
     if (info->priority == 0) return "its replicas have replica-priority 0";
     if (info->syncing || info->loading) return "its replicas are still loading data";
     const struct kw_failover_node *primary = &input->nodes[node->primary_index];
@@ -129,7 +130,8 @@ bool kw_candidate_is_better(const struct kw_failover_input *input, const struct 
     if (covers != kw_witness_covers(than, one)) return covers;
     if (one->info->offset != than->info->offset) return one->info->offset > than->info->offset;
     if (newer_by) return newer_by < 0;
-    if (one->info->lease_unsaved != than->info->lease_unsaved) return than->info->lease_unsaved;
+    bool other_is_unsaved = kw_node_info_has_failed(than->info, KW_SAFETY_LEASE_FILE);
+    if (kw_node_info_has_failed(one->info, KW_SAFETY_LEASE_FILE) != other_is_unsaved) return other_is_unsaved;
     if (one->info->aof_rewriting != than->info->aof_rewriting) return than->info->aof_rewriting;
     return one->info->priority < than->info->priority;
 }

@@ -54,7 +54,7 @@ static const struct field fields[] = {
     NUMBER("keyway_diverged", diverged),
     NUMBER("keyway_lacks_aof", aof_stale),
     NUMBER("keyway_aof_offset", aof_offset),
-    NUMBER("keyway_lease_unsaved", lease_unsaved),
+    NUMBER(KW_SAFETY_INFO_FIELD, failed_safety_steps),
     NUMBER("keyway_parked_slots", parked_slots),
     NUMBER("keyway_lease_serial", lease_serial),
     NUMBER("keyway_lease_stamp", lease_stamp),
@@ -148,7 +148,17 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
     if (!out->aof_enabled) out->aof_stale = out->aof_offset = 0;
     /* Only the module knows whether a full synchronization has followed the errors. */
     if (!out->has_module && kw_node_info_is_replica(out)) out->diverged |= out->rejected_writes;
+    /* Such a replica keeps acknowledging writes, although its data may differ from its primary's. */
+    out->diverged |= kw_node_info_has_failed(out, KW_SAFETY_LEAVE_HISTORY);
     return out->role[0] != '\0';
+}
+
+const char *kw_node_info_failed_step(const struct kw_node_info *info, unsigned nth) {
+    unsigned long long steps = (unsigned long long)info->failed_safety_steps;
+    for (unsigned step = 0; steps != 0; step++, steps >>= 1) {
+        if ((steps & 1) && nth-- == 0) return kw_safety_describe(step);
+    }
+    return NULL;
 }
 
 long kw_node_info_release(const struct kw_node_info *info) {

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "base/arg.h"
+#include "base/safety_steps.h"
 
 enum kw_health {
     KW_HEALTH_UNKNOWN,      /* no reply yet */
@@ -69,7 +70,7 @@ struct kw_node_info {
     bool never_evicts;                             /* maxmemory-policy is noeviction */
     bool used_sync; /* a linked replica has fallen back from PSYNC to SYNC, so its offset is wrong */
     enum kw_lease_status lease;
-    long long lease_unsaved;                  /* 1 while the node cannot update its lease file */
+    long long failed_safety_steps;            /* a mask; see base/safety_steps.h */
     long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */
     long long lease_serial, lease_tag;        /* identify the last grant; see module/lease/lease_messages.c */
     long long lease_stamp;                    /* the time on the lease's clock */
@@ -112,6 +113,13 @@ unsigned kw_node_info_replicas_at(struct kw_arg text, uint64_t offset);
 
 /* Parses INFO output. Returns false if it has no role. Missing fields are 0, except link_down_s, which is -1. */
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len);
+
+static inline bool kw_node_info_has_failed(const struct kw_node_info *info, enum kw_safety_step step) {
+    return info->failed_safety_steps & (1LL << step);
+}
+
+/* Describes the node's nth failed safety step, as static text that follows its name. Returns NULL after the last. */
+const char *kw_node_info_failed_step(const struct kw_node_info *info, unsigned nth);
 
 /* Returns the server's version as major * 100 + minor, or 0. A replica can reject the writes of a newer release. */
 long kw_node_info_release(const struct kw_node_info *info);

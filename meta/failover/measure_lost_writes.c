@@ -46,7 +46,7 @@ struct loss_case {
     struct kw_loss exact; /* the latest exact result */
     struct kw_loss loss;  /* as last logged */
     uint64_t reported_ms; /* 0: not logged yet */
-    char text[2 * KW_TOPO_HOST_MAX + 400];
+    char text[2 * KW_TOPO_HOST_MAX + 600];
     unsigned polls;
     bool preserving; /* the command to preserve its data is in flight */
     bool finished;
@@ -107,6 +107,9 @@ static void on_preserved(void *ctx, const redisReply *reply) {
     if (item->finished || !reply) return;
     if (reply->type == REDIS_REPLY_ERROR) {
         kw_log(KW_LOG_WARNING, "failover: Cannot preserve the lost writes on %s: %.100s", item->from, reply->str);
+        size_t len = strlen(item->text);
+        snprintf(item->text + len, sizeof(item->text) - len,
+                 " 'keep-lost' could not preserve them (%.100s). Copy that node's data directory now.", reply->str);
     } else {
         kw_log(KW_LOG_WARNING, "failover: Preserving the old data of %s in its appendonlydir directory.", item->from);
     }

@@ -23,10 +23,10 @@ enum kw_node_problem {
     KW_PROBLEM_MANAGED_SETTINGS,
     KW_PROBLEM_STORED_SETTINGS,
     KW_PROBLEM_SCRIPTS,
-    KW_PROBLEM_LEASE,
     KW_PROBLEM_REJOIN,
     KW_PROBLEM_SLOTS,
-    KW_PROBLEM_WRITES, /* the only kind that makes the cluster degraded */
+    KW_PROBLEM_LEASE, /* this kind and the later ones make the cluster degraded */
+    KW_PROBLEM_WRITES,
     KW_PROBLEM_KINDS,
 };
 

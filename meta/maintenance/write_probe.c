@@ -78,8 +78,8 @@ void kw_maintenance_begin_probe(struct kw_maintained_node *node) {
     select_user(node);
     kw_script_probe_init(&probe, (unsigned)node->slot, node->probed_user);
     kw_maintenance_begin_step(node, finish_probe);
-    snprintf(node->write_error, sizeof(node->write_error), "%s",
-             kw_maintenance_running_probe(node)->info.lease_unsaved ? KW_WRITE_PROBE_UNSAVED : "");
+    bool is_unsaved = kw_node_info_has_failed(&kw_maintenance_running_probe(node)->info, KW_SAFETY_LEASE_FILE);
+    snprintf(node->write_error, sizeof(node->write_error), "%s", is_unsaved ? KW_WRITE_PROBE_UNSAVED : "");
     node->probe_sent_ms = kw_clock_ms();
     kw_maintenance_send_command(node, on_write_probed, KW_WRITE_PROBE_ARGS, probe.write_argv, NULL);
     if (node->probed_user[0])

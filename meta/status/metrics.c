@@ -17,8 +17,7 @@ static uint64_t count_records(const struct kw_api *api, enum kw_meta_table table
     return kw_ptable_count(kw_api_table(api, table));
 }
 
-static uint64_t count_warnings(const struct kw_api *api) {
-    struct kw_api_list list = kw_api_warnings(api);
+static uint64_t count_and_free(struct kw_api_list list) {
     kw_str_deinit(&list.items);
     return list.count;
 }
@@ -137,11 +136,12 @@ void kw_api_metrics(void *ctx, struct kw_exposition *e) {
         {"keyway_meta_failover_paused", KW_GAUGE, kw_failover_pause_left_ms(state) != 0, "1 while automatic failover is paused, otherwise 0."},
         {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
         {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
+        {"keyway_meta_failed_safety_steps", KW_GAUGE, count_and_free(kw_api_failed_safety_steps(api)), "Safety steps that have failed on Redis nodes, and whose danger is not over."},
         {"keyway_meta_redis_nodes_without_module", KW_GAUGE, count_nodes(api, kw_failover_lacks_module), "Running Redis nodes that have not loaded the Keyway module."},
         {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_outgrown_shards(api, NULL), "Shards that store a learned key family and are filling up faster than the others."},
         {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
-        {"keyway_meta_warnings", KW_GAUGE, count_warnings(api), "Active warnings, as listed by keyway-cli status."},
+        {"keyway_meta_warnings", KW_GAUGE, count_and_free(kw_api_warnings(api)), "Active warnings, as listed by keyway-cli status."},
     };
     /* clang-format on */
     kw_expose_table(e, rows, KW_ARRAY_LEN(rows));

@@ -112,7 +112,7 @@ static void status_cluster(struct kw_api_call *call) {
 void kw_api_status(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 24);
+    kw_str_resp_map(call->out, call->resp, 25);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_str_resp_named_text(call->out, "role",
                            kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -135,6 +135,9 @@ void kw_api_status(struct kw_api_call *call) {
     kw_api_list_write(&problems, call->out);
     kw_str_resp_text(call->out, "shard_problems");
     write_shard_problems(call);
+    kw_str_resp_text(call->out, "failed_safety_steps");
+    struct kw_api_list failed_steps = kw_api_failed_safety_steps(call->api);
+    kw_api_list_write(&failed_steps, call->out);
     kw_str_resp_text(call->out, "warnings");
     struct kw_api_list warnings = kw_api_warnings(call->api);
     kw_api_list_write(&warnings, call->out);

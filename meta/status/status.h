@@ -18,6 +18,8 @@ kw_api_handler kw_api_shards, kw_api_nodes;
 /* ---- warnings.c */
 /* Returns the warnings about the whole cluster. The caller frees the list. */
 struct kw_api_list kw_api_warnings(const struct kw_api *api);
+/* Returns a message for each safety step of the module or the leader that has failed. The caller frees the list. */
+struct kw_api_list kw_api_failed_safety_steps(const struct kw_api *api);
 /* Writes an array of short warnings about one shard, given the index of its primary. */
 void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw_str *out);
 /* Appends a message for each kind of maintenance step from `first` to `last` that Redis nodes keep rejecting. */

@@ -35,7 +35,6 @@ enum fault {
     LAGGING,
     NO_PERSISTENCE,
     NO_MODULE,
-    LEASE_UNSAVED,
     FAULT_COUNT
 };
 
@@ -79,9 +78,6 @@ static const struct fault_text {
     [NO_MODULE] = {"has not loaded the Keyway module", "have not loaded the Keyway module",
                    "Such a replica is not promoted, and such a primary ignores locks and fails cross-slot "
                    "writes. " KW_MODULE_FIX},
-    [LEASE_UNSAVED] = {"cannot update its lease file", "cannot update their lease files",
-                       "Such a replica would confirm no writes as a primary. Check its log, and that it can write to "
-                       "the directory of its 'cluster-config-file'."},
 };
 
 struct finding {
@@ -111,7 +107,6 @@ static void check_replica(struct findings *all, unsigned node, const struct kw_p
     const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
     enum kw_sync sync = kw_api_sync(all->api, &all->map->nodes[node]);
     if (!is_up(probe) && all->map->nodes[node].replaced) add(all, ABSENT_PRIMARY, node);
-    if (is_up(probe) && probe->info.lease_unsaved) add(all, LEASE_UNSAVED, node);
     if (is_up(probe) && is_up(primary) && kw_node_info_release(&probe->info) < kw_node_info_release(&primary->info))
         add(all, OLDER_RELEASE, node);
     if (is_up(probe) && (probe->info.diverged || kw_failover_is_stuck(all->api->failover, probe->id))) {
@@ -251,6 +246,20 @@ void kw_api_node_problems(const struct kw_api *api, enum kw_node_problem first, 
     }
 }
 
+struct kw_api_list kw_api_failed_safety_steps(const struct kw_api *api) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    struct kw_api_list list = {0};
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        const struct kw_probe *probe = kw_failover_probe(api->failover, node->id);
+        if (!probe || !probe->info_ms || probe->health == KW_HEALTH_GONE) continue;
+        const char *text;
+        for (unsigned i = 0; (text = kw_node_info_failed_step(&probe->info, i)); i++)
+            kw_api_list_printf(&list, "Redis node %s %s", kw_api_node_address(node).text, text);
+    }
+    kw_api_node_problems(api, KW_PROBLEM_LEASE, KW_PROBLEM_WRITES - 1, &list);
+    return list;
+}
+
 struct kw_api_list kw_api_warnings(const struct kw_api *api) {
     struct findings all = findings_of(api);
     struct kw_api_list list = {0};
@@ -259,7 +268,7 @@ struct kw_api_list kw_api_warnings(const struct kw_api *api) {
     warn_failover_paused(&list, api);
     warn_operations(&list, api);
     kw_api_disabled_features(api, &list);
-    kw_api_node_problems(api, 0, KW_PROBLEM_WRITES - 1, &list);
+    kw_api_node_problems(api, 0, KW_PROBLEM_LEASE - 1, &list);
     for (enum fault fault = 0; fault < FAULT_COUNT; fault++) warn_fault(&list, &all, fault);
     kw_quota_warnings(api, &list);
     kw_learning_warnings(api, &list);

@@ -273,6 +273,7 @@ static verdict hide_unleased_data(request *r) {
 static verdict guard_replication(request *r) {
     if (r->kind == CONFIG) (void)kw_divergence_check();           /* before RESETSTAT erases the evidence */
     if (r->kind == CLUSTER) kw_node_redirect_setslot(r->command); /* it keeps the name */
+    if (r->kind == SYNC) kw_replication_guard_psync(r->command);  /* so does this */
     if (r->kind != REPLCONF) return PASS;
     kw_identity_check(r->command);
     kw_aof_on_replconf(r->command);

@@ -76,7 +76,7 @@ void kw_divergence_between_scripts(void) {
     if (!kw_script_is_demoted) return;
     kw_script_is_demoted = false;
     has_own_writes = kw_server_is_replica();
-    (void)kw_call_succeeded(rm.Call(kw_context, "DEBUG", "c", "CHANGE-REPL-ID"), "change the replication ID");
+    kw_replication_change_history();
 }
 
 /* The cluster's timer makes the node replicate again. After a forced promotion, its data is the shard's data. */
@@ -90,7 +90,6 @@ void kw_divergence_tick(void) {
     if (has_left || !kw_server_is_replica()) return;
     kw_lease_leave_history();
     has_left = !kw_server_is_replica();
-    if (!has_left) rm.Log(kw_context, "warning", "Cannot stop replicating. Do not rename the PSYNC command.");
 }
 
 void kw_divergence_on_loading(uint64_t phase) {

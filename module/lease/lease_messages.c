@@ -422,7 +422,6 @@ void kw_lease_print_info(rm_info_context *info) {
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
     rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count);
-    rm.InfoAddFieldLongLong(info, "lease_unsaved", kw_lease_file_is_unsaved());
     rm.InfoAddFieldCString(info, "node_id", kw_node_own_id()); /* CLUSTER MYID fails while the node is loading */
     rm.InfoAddFieldLongLong(info, "order_term", (long long)rule.order.term);
     if (rule.order.term) rm.InfoAddFieldCString(info, "order_primary", rule.order.primary.bytes);

@@ -27,10 +27,7 @@ void kw_identity_announce(void) {
         snprintf(note, sizeof note, "%s/%d", kw_lease_primary_id(), kw_divergence_newest_source());
     else
         snprintf(note, sizeof note, "%s", kw_lease_primary_id());
-    if (kw_replication_set_note(note)) return;
-    rm.Log(kw_context, "warning",
-           "This replica could copy another node that takes over its primary's address. Do not rename the CONFIG "
-           "command.");
+    kw_replication_set_note(note);
 }
 
 static bool refuse(kw_text id, const char *why) {

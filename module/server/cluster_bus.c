@@ -3,12 +3,13 @@
 
 #include "module/lib/resp.h"
 #include "module/server/calls.h"
+#include "module/server/safety_steps.h"
 
 void kw_bus_close_links(const char *peer) {
     enum { DIRECTION = 1, NODE = 3 }; /* the values of a link's first two fields */
     kw_arena arena = {0};
     kw_text reply = kw_call_copy(&arena, rm.Call(kw_context, "CLUSTER", "c", "LINKS"));
-    if (kw_reply_head(reply).type != '*') rm.Log(kw_context, "warning", "Cannot list the links of the cluster bus.");
+    if (kw_reply_head(reply).type != '*') kw_safety_report(KW_SAFETY_NODE_TABLE, true);
     kw_list links = kw_reply_elements(&arena, reply);
     for (size_t i = 0; i < links.count; i++) {
         kw_list fields = kw_reply_elements(&arena, links.items[i]);
@@ -17,7 +18,7 @@ void kw_bus_close_links(const char *peer) {
         if (peer && !(kw_text_is(direction, "to") && kw_text_is(node, peer))) continue;
         rm_reply *result = rm.Call(kw_context, "DEBUG", "ccbb", "CLUSTERLINK", "KILL", direction.bytes,
                                    direction.length, node.bytes, node.length);
-        (void)kw_call_succeeded(result, "close a link of the cluster bus");
+        (void)kw_safety_check_call(KW_SAFETY_CLUSTER_BUS, result);
     }
     kw_arena_clear(&arena);
 }
@@ -25,6 +26,6 @@ void kw_bus_close_links(const char *peer) {
 bool kw_bus_ignore(bool ignore) {
     enum { DROP_ALL = -2, DROP_NONE = -1 };
     long long filter = ignore ? DROP_ALL : DROP_NONE;
-    return kw_call_succeeded(rm.Call(kw_context, "DEBUG", "cl", "DROP-CLUSTER-PACKET-FILTER", filter),
-                             "filter the bus");
+    return kw_safety_check_call(KW_SAFETY_CLUSTER_BUS,
+                                rm.Call(kw_context, "DEBUG", "cl", "DROP-CLUSTER-PACKET-FILTER", filter));
 }

@@ -100,6 +100,14 @@ kw_replication_info kw_info_replication(bool as_replica) {
     return result;
 }
 
+bool kw_info_has_history(const char history[RM_NODE_ID_LENGTH]) {
+    sections info = read_section("replication");
+    bool found = strncmp(value_in(&info, "master_replid"), history, RM_NODE_ID_LENGTH) == 0 ||
+                 strncmp(value_in(&info, "master_replid2"), history, RM_NODE_ID_LENGTH) == 0;
+    free_sections(&info);
+    return found;
+}
+
 kw_aof_info kw_info_aof(void) {
     sections info = call_info("persistence", "replication");
     need_section(&info, "persistence");

@@ -19,6 +19,8 @@ typedef struct {
 /* Makes the reads of the next moment cheaper, at the price of showing them in MONITOR. Their results do not change. */
 void kw_info_expect_frequent_reads(void);
 kw_replication_info kw_info_replication(bool as_replica);
+/* Returns true if that is the node's current or previous replication ID. */
+bool kw_info_has_history(const char history[RM_NODE_ID_LENGTH]);
 kw_aof_info kw_info_aof(void);
 /* Returns true if all online replicas have acknowledged the offset, and there are at least `wanted` of them. */
 bool kw_info_replicas_have(long long offset, uint64_t wanted);

@@ -7,6 +7,7 @@
 #include "module/lib/resp.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
+#include "module/server/safety_steps.h"
 #include "module/server/stable_slots.h"
 
 static char own_id[RM_NODE_ID_LENGTH + 1], primary_id[RM_NODE_ID_LENGTH + 1];
@@ -87,7 +88,7 @@ bool kw_node_table_read(kw_node_table *table, uint64_t bid, const char *peer) {
         if (flags) read_node(table, flags + 1, peer && strncmp(line, peer, RM_NODE_ID_LENGTH) == 0);
     }
     kw_arena_clear(&arena);
-    return kw_call_succeeded(reply, "read the node table");
+    return kw_safety_check_call(KW_SAFETY_NODE_TABLE, reply);
 }
 
 bool kw_node_table_change(const char *verb, const kw_slot_set *slots, const kw_slot_set *except) {
@@ -96,7 +97,8 @@ bool kw_node_table_change(const char *verb, const kw_slot_set *slots, const kw_s
     for (long long first = 0, end; first < KW_SLOTS; first = end + 1) {
         for (end = first; end < KW_SLOTS && kw_slots_contain(slots, end) && !kw_slots_contain(except, end);) end++;
         if (end > first)
-            ok &= kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "cll", verb, first, end - 1), "change slots");
+            ok &=
+                kw_safety_check_call(KW_SAFETY_NODE_TABLE, rm.Call(kw_context, "CLUSTER", "cll", verb, first, end - 1));
     }
     return ok;
 }

@@ -10,6 +10,7 @@
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/info.h"
+#include "module/server/safety_steps.h"
 #include "module/server/settings.h"
 
 #define SETTING "replica-announce-ip"
@@ -26,6 +27,27 @@ void kw_replication_leave_history(void) {
     kw_replication_info own = kw_info_replication(true);
     rm_reply *reply = rm.Call(kw_context, "PSYNC", "bcc", own.history, sizeof own.history, "none", "FAILOVER");
     if (reply) rm.FreeCallReply(reply);
+    kw_safety_report(KW_SAFETY_LEAVE_HISTORY, kw_server_is_replica());
+}
+
+/* The ID that the node failed to change. Other nodes have it too, but with other data at the same offset. */
+static char abandoned_history[RM_NODE_ID_LENGTH];
+
+void kw_replication_change_history(void) {
+    if (kw_safety_check_call(KW_SAFETY_CHANGE_HISTORY, rm.Call(kw_context, "DEBUG", "c", "CHANGE-REPL-ID"))) return;
+    kw_replication_info own = kw_info_replication(false);
+    memcpy(abandoned_history, own.history, sizeof abandoned_history);
+}
+
+bool kw_replication_has_abandoned_history(void) {
+    return kw_info_has_history(abandoned_history);
+}
+
+/* A replica that continued from that ID would never receive the writes that this node's offset omits. */
+void kw_replication_guard_psync(rm_command *command) {
+    if (!kw_safety_has_failed(KW_SAFETY_CHANGE_HISTORY) || !kw_replication_is_psync(command)) return;
+    kw_text abandoned = {abandoned_history, sizeof abandoned_history};
+    if (kw_text_equals(kw_argument(command, 1), abandoned)) kw_argument_replace(command, 1, KW_TEXT("?"));
 }
 
 /* ---- Acknowledgments */
@@ -64,12 +86,14 @@ static kw_text split(kw_text value, kw_text *note) {
     return address;
 }
 
-bool kw_replication_set_note(const char *note) {
+void kw_replication_set_note(const char *note) {
     char value[KW_SETTING_SIZE], wanted[2 * KW_SETTING_SIZE];
     kw_text old, address = split(kw_setting_get(SETTING, value), &old);
     snprintf(wanted, sizeof wanted, "%.*s%s%s", (int)address.length, address.bytes, note[0] ? MARKER : "", note);
-    return strcmp(wanted, value) == 0 ||
-           kw_call_succeeded(rm.Call(kw_context, "CONFIG", "ccc", "SET", SETTING, wanted), "set '" SETTING "'");
+    bool is_set =
+        strcmp(wanted, value) == 0 ||
+        kw_safety_check_call(KW_SAFETY_IDENTITY, rm.Call(kw_context, "CONFIG", "ccc", "SET", SETTING, wanted));
+    kw_safety_report(KW_SAFETY_IDENTITY, !is_set);
 }
 
 /* Without an address of its own, the option becomes a capability that the server ignores. */

@@ -8,6 +8,12 @@
 bool kw_replication_is_psync(rm_command *command);
 /* Makes a replica drop its link and take a new replication ID. Never call it during a command of the primary. */
 void kw_replication_leave_history(void);
+/* Takes a new replication ID, so that no node continues from the current one. A failure is a failed safety step. */
+void kw_replication_change_history(void);
+/* After such a failure, returns true while the server would still let a replica continue from that ID. */
+bool kw_replication_has_abandoned_history(void);
+/* Rewrites a PSYNC from that ID into a request for a full synchronization. */
+void kw_replication_guard_psync(rm_command *command);
 
 /* Asks the replicas to acknowledge their offsets. Call it only from a timer. */
 void kw_replication_request_acks(rm_context *context);
@@ -18,7 +24,7 @@ void kw_replication_ignore_ack_request(rm_command *replconf);
 bool kw_replication_read_ack(rm_command *replconf, uint64_t *offset);
 void kw_replication_void_ack(rm_command *replconf);
 
-/* Sets the note in this replica's handshakes, which is empty or starts with a node ID. Returns false on failure. */
-bool kw_replication_set_note(const char *note);
+/* Sets the note in this replica's handshakes, which is empty or starts with a node ID. */
+void kw_replication_set_note(const char *note);
 /* Removes the notes from a REPLCONF. Closes the connection instead if `accepts` returns false for one. */
 void kw_replication_take_notes(rm_command *replconf, bool (*accepts)(kw_text note));

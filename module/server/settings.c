@@ -8,6 +8,7 @@
 
 #include "module/lib/resp.h"
 #include "module/server/calls.h"
+#include "module/server/safety_steps.h"
 
 enum { INCLUDE_DEPTH_MAX = 4, LINE_SIZE = 1024 };
 
@@ -23,22 +24,27 @@ kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]) {
 /* The previous value is saved in an unrelated setting, where a detach looks for it (cluster/nodes/node_config.c). */
 void kw_setting_prevent_elections(void) {
     char value[KW_SETTING_SIZE], marked[2 * KW_SETTING_SIZE];
-    if (kw_text_is(kw_setting_get("cluster-replica-no-failover", value), "yes")) return;
+    if (kw_text_is(kw_setting_get("cluster-replica-no-failover", value), "yes")) {
+        kw_safety_report(KW_SAFETY_ELECTIONS, false);
+        return;
+    }
     const char *gap = kw_setting_get("ignore-warnings", value).length ? " " : "";
     snprintf(marked, sizeof marked, "%s%skeyway:cluster-replica-no-failover=no", value, gap);
     rm_reply *reply =
         rm.Call(kw_context, "CONFIG", "ccccc", "SET", "cluster-replica-no-failover", "yes", "ignore-warnings", marked);
-    (void)kw_call_succeeded(reply, "disable Redis Cluster's own failover");
+    (void)kw_safety_check_call(KW_SAFETY_ELECTIONS, reply);
 }
 
-void kw_setting_prevent_yield(bool on) {
+bool kw_setting_prevent_yield(bool on) {
     static const char name[] = "busy-reply-threshold", one_day_ms[] = "86400000";
     static char saved[KW_SETTING_SIZE]; /* empty unless the setting is raised */
     bool is_raised = saved[0] != '\0';
-    if (on == is_raised || (on && !kw_setting_get(name, saved).length)) return;
+    if (on == is_raised) return true;
+    if (on && !kw_setting_get(name, saved).length) return false;
     rm_reply *reply = rm.Call(kw_context, "CONFIG", "ccc", "SET", name, on ? one_day_ms : saved);
-    (void)kw_call_succeeded(reply, "set 'busy-reply-threshold'");
+    bool is_set = kw_call_succeeded(reply, "set 'busy-reply-threshold'");
     if (!on) saved[0] = '\0';
+    return is_set;
 }
 
 /* Returns the last value of 'appendonly' in the files that match `pattern` and those they include, or else `value`. */

@@ -9,8 +9,8 @@ enum { KW_SETTING_SIZE = 512, KW_SETTING_UNSET = -1 };
 kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]);
 /* Sets 'cluster-replica-no-failover', so that a detach restores its previous value. */
 void kw_setting_prevent_elections(void);
-/* Raises 'busy-reply-threshold', so that the running script cannot yield to the event loop, or restores it. */
-void kw_setting_prevent_yield(bool on);
+/* Raises 'busy-reply-threshold', so that the running script cannot yield, or restores it. Returns false on failure. */
+bool kw_setting_prevent_yield(bool on);
 /* Returns the last value of 'appendonly' in a configuration file and those that it includes, or KW_SETTING_UNSET. */
 int kw_setting_saved_appendonly(const char *path);
 /* Returns true if the default user is disabled, and lacks permissions for some commands or keys. */

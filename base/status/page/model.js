@@ -97,6 +97,7 @@ function findProblems({ unready, service, nodes, served, advice, reports }) {
     unready && ["bad", `Not ready: ${unready}.`],
     nodes.length && served < SLOTS && ["bad", `No working primary for ${counted(SLOTS - served, "slot")}. Run \`keyway-cli doctor\`.`],
     ...(service?.status.shard_problems ?? []).map((text) => ["bad", text]),
+    ...(service?.status.failed_safety_steps ?? []).map((text) => ["bad", text]),
     ...(service?.status.problems ?? []).map((text) => ["bad", text]),
     down.length && ["warn", `Unreachable or failed: ${named(down)}.`],
     unlinked.length && ["warn", `Replication link down: ${named(unlinked)}.`],

@@ -175,6 +175,14 @@ groups:
           description: >-
             Clients cannot write to the keys of its shard. Run `keyway-cli status` to see the node, the cause and the fix.
 
+      - alert: KeywaySafetyStepFailed
+        expr: max by (job) (keyway_meta_failed_safety_steps) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A safety step has failed on a Redis node"
+          description: >-
+            Its shard could lose writes. Run `keyway-cli status` to see the node, the step, the impact and the fix.
+
       - alert: KeywayNoInSyncReplica
         expr: max by (job, shard) (keyway_meta_shard_in_sync_replicas == 0 and keyway_meta_shard_replicas > 0
           and on (job, instance) keyway_meta_is_leader == 1) == 0

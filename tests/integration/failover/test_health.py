@@ -471,6 +471,76 @@ class InSyncSets(HealthTest):
         self.wait_status(HEALTHY, "Redis Cluster promotes a replica")
 
 
+class SafetySteps(HealthTest):
+    def setUp(self):
+        super().setUp()
+        self.start_meta()
+        self.primary, self.replica = self.start_cluster()
+        self.attach_and_wait()
+
+    def restart_without(self, node, command):
+        path = os.path.join(node.dir, "renamed.conf")
+        with open(path, "w") as file:
+            file.write('rename-command %s ""\n' % command if command else "")
+        node.config = {**node.config, "include": path}
+        node.restart()
+
+    def failed_steps(self):
+        port = self.meta.leader().directives["metrics-port"]
+        return json.loads(web.get(port, "/status.json", "default:" + SECRET).text)["service"]["status"]["failed_safety_steps"]
+
+    def wait_reported(self, node, step):
+        report = "Redis node %s %s" % (node.addr, step)
+        wait_until(lambda: any(text.startswith(report) for text in self.failed_steps()), 30, report)
+        self.assertGreater(metric(self.meta.leader(), "keyway_meta_failed_safety_steps"), 0)
+        return report
+
+    def wait_cleared(self):
+        self.wait_status(HEALTHY)
+        self.assertEqual((self.failed_steps(), metric(self.meta.leader(), "keyway_meta_failed_safety_steps")), ([], 0))
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_every_health_check_reports_a_lease_file_until_it_can_be_written(self):
+        path = os.path.join(self.replica.dir, "keyway-%s.lease" % self.replica.id)
+        os.symlink("missing/file", path + ".broken")
+        os.rename(path + ".broken", path)
+        self.primary("SET", "key", 1)
+        report = self.wait_reported(self.replica, "cannot update its lease file")
+        self.wait_status(DEGRADED, report)
+        self.assertExit(self.cli("doctor", "--json"), DEGRADED, report, "safety-step-failed")
+        self.assertExit(self.cli("doctor", self.primary.addr, "--json", meta=False), DEGRADED, report, "safety-step-failed")
+        os.unlink(path)
+        self.wait_cleared()
+
+    def test_a_replica_that_cannot_change_its_settings(self):
+        self.restart_without(self.replica, "CONFIG")
+        self.wait_reported(self.replica, "cannot disable Redis Cluster's own failover")
+        self.wait_reported(self.replica, "cannot name its primary")
+        with self.replica.client() as client:
+            self.assertIn("a promotion is not safe", client("KW.HANDOVER", "NOYIELD").text)
+        self.restart_without(self.replica, None)
+        self.wait_cleared()
+
+    def test_a_diverged_replica_that_cannot_stop_replicating(self):
+        self.restart_without(self.replica, "PSYNC")
+        wait_until(lambda: self.replica.info("replication").get("master_link_status") == "up", 30, "the replica to synchronize")
+        self.replica.expect_critical("NO-SUCH-COMMAND")
+        self.primary("DEBUG", "REPLICATE", "NO-SUCH-COMMAND")
+        self.wait_reported(self.replica, "cannot stop replicating")
+        wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the in-sync set")
+        self.restart_without(self.replica, None)
+        self.wait_cleared()
+
+    def test_a_node_that_rejects_its_lease(self):
+        self.primary("ACL", "SETUSER", USER, "-kw.lease")
+        self.replica.kill()
+        self.wait_reported(self.primary, "rejects its lease")
+        self.primary("ACL", "SETUSER", USER, "+@all")
+        self.replica.start()
+        self.wait_cleared()
+
+
 class Down(HealthTest):
     def test_a_proxy_reports_a_fenced_primary_without_the_service(self):
         self.start_meta()

@@ -414,6 +414,35 @@ class Claims(Base):
         self.service.start()
         self.wait_settled(successor)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_the_replicas_get_those_writes_even_if_debug_is_renamed(self):
+        """The node cannot change its replication ID. That is reported until it has left that history."""
+        path = os.path.join(self.cluster.dir, "renamed.conf")
+        with open(path, "w") as file:
+            file.write('rename-command DEBUG ""\n')
+        for node in self.shard[1:]:
+            node.config = {**node.config, "include": path}
+            node.restart()
+            wait_until(lambda: node.info("replication").get("master_link_status") == "up", 30, "the replica to synchronize")
+        self.wait_settled(self.old)
+        successor = self.kill_primary()
+        (replica,) = set(self.shard) - {self.old, successor}
+        self.service.kill()
+        successor("CLUSTER", "SETSLOT", 0, "MIGRATING", self.other.id)
+        self.assertIsInstance(self.run_script_with_claim(successor, replica), ReplyError)
+        self.count += 1
+        self.service.start()
+        self.wait_settled(successor)
+        report = "Redis node %s cannot change its replication ID" % successor.addr
+        for command in ("status", "doctor"):
+            self.assertIn(report, self.cli(command)[1])
+
+        successor("CLUSTER", "SETSLOT", 0, "STABLE")
+        self.service.keyway("FAILOVER", successor.id, "TO", replica.id)
+        self.wait_settled(replica)
+        wait_until(lambda: report not in self.cli("status")[1], 30, "the report to clear")
+
     def test_a_primary_does_not_take_over_again_without_a_mark_that_was_delayed(self):
         """Valkey's SETSLOT waits for the replicas. A demotion clears the mark, so clients could recreate migrated keys."""
         successor = self.kill_primary()
