@@ -295,8 +295,9 @@ static void start_leader_work(struct kw_meta_server *server) {
         .observe = observe,
         .ctx = server,
     };
-    server->observer = kw_observer_new(&server->loop, server->raft_node, settings);
     server->failover = kw_failover_new(&server->loop, &options);
+    server->observer =
+        kw_observer_new(&server->loop, server->raft_node, kw_failover_authority(server->failover), settings);
     struct kw_migration_options migration_options = {.raft_node = server->raft_node,
                                                      .failover = server->failover,
                                                      .auth = &server->nodes_auth,

@@ -116,7 +116,7 @@ static void send_meet(const struct kw_disc_peer *peer, const struct kw_topo_view
     const char *argv[] = {"CLUSTER", "MEET", kw_control_link_address(moved->link), port, bus_port};
     kw_log_limited(&limit, KW_LOG_NOTICE, "Node %.8s has moved to %s:%u. Sending CLUSTER MEET to %s:%u.", moved->id,
                    argv[2], moved->port, peer->host, peer->port);
-    (void)kw_control_link_command(peer->link, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
+    peer->d->opts.send_meet(peer->d->opts.ctx, peer->link, KW_ARRAY_LEN(argv), argv);
 }
 
 static void introduce_nodes(const struct kw_discovery *d) {
@@ -144,7 +144,7 @@ struct kw_disc_locator *kw_disc_locator_new(struct kw_discovery *d, const char *
     struct kw_disc_locator *locator = kw_calloc(1, sizeof(*locator));
     locator->d = d;
     locator->count = kw_seeds_parse(&locator->names, names, why, sizeof(why));
-    KW_ASSERT(locator->count > 0);
+    KW_ASSERT(locator->count > 0 && d->opts.send_meet);
     locator->due_ms = kw_clock_ms() + INTERVAL_MS; /* the known addresses get the first chance */
     return locator;
 }

@@ -34,6 +34,8 @@ struct kw_discovery_options {
      * every address of each name is tried, and nodes that have lost each other are sent CLUSTER MEET.
      */
     const char *names;
+    /* Sends that command, and is required with `names`. The command is repeated for as long as it is needed. */
+    void (*send_meet)(void *ctx, struct kw_control_link *link, int argc, const char **argv);
     const char *user;            /* NULL or "" for the default user */
     const char *password;        /* NULL or "" skips AUTH */
     unsigned refresh_ms;         /* between rounds while all nodes are healthy; default 1000 */

@@ -42,6 +42,7 @@ enum {
     KEEPALIVE_S = 15,
     /* Grace period after a deadline. If this process was stalled, replies may be waiting unread. */
     GRACE_MS = 10,
+    GATE_CHECK_MS = 10, /* while output waits for a full socket */
     PENDING_MAX = 1024,
     READ_SIZE = 16 * 1024,
     REPLY_MAX = 8 * 1024 * 1024,
@@ -81,6 +82,7 @@ struct kw_control_link {
     unsigned pending_count;
     struct kw_str cork_buffer; /* owned; commands buffered while corked */
     bool corked;
+    struct kw_control_link_gate gate;
     struct kw_dial_history memory;
     struct kw_backoff backoff;
     char auth_error[WHY_SIZE]; /* the node's error reply to AUTH */
@@ -192,7 +194,18 @@ static void pending_fail_all(struct kw_control_link *link) {
     }
 }
 
-/* While the link is UP, the timer is the deadline of the oldest command. */
+static bool is_gate_closed(const struct kw_control_link *link) {
+    return link->gate.is_open && !link->gate.is_open(link->gate.ctx);
+}
+
+static bool has_gated_output(const struct kw_control_link *link) {
+    return link->gate.is_open && link->conn && kw_stream_unsent(&link->conn->stream) > 0;
+}
+
+/*
+ * While the link is UP, the timer is the deadline of the oldest command. It also checks the gate. A process that was
+ * stopped while it waited for events runs its timers before libuv writes the rest of the output.
+ */
 static void arm_deadline(struct kw_control_link *link) {
     const struct pending *oldest = STAILQ_FIRST(&link->pending);
     if (link->state != UP) return;
@@ -203,12 +216,17 @@ static void arm_deadline(struct kw_control_link *link) {
     uint64_t now = kw_clock_ms();
     uint64_t wait = oldest->deadline_ms > now ? oldest->deadline_ms - now : 0;
     if (oldest->overdue) wait = GRACE_MS;
+    if (has_gated_output(link) && wait > GATE_CHECK_MS) wait = GATE_CHECK_MS;
     uv_timer_start(&link->timer, on_timer, wait, 0);
 }
 
 static void check_deadline(struct kw_control_link *link) {
     struct pending *oldest = STAILQ_FIRST(&link->pending);
     KW_ASSERT(!oldest == (link->pending_count == 0));
+    if (has_gated_output(link) && is_gate_closed(link)) {
+        link_fail(link, KW_ELINKLOST, "discarded commands that may no longer be sent");
+        return;
+    }
     if (oldest && kw_clock_ms() >= oldest->deadline_ms) {
         if (oldest->overdue) {
             link_fail(link, KW_ETIMEOUT, "no reply within %ums", link->opts.command_timeout_ms);
@@ -237,7 +255,7 @@ static int send_command(struct kw_control_link *link, kw_control_link_reply_fn *
     struct pending *p = kw_malloc(sizeof(*p));
     *p = (struct pending){.fn = fn, .ctx = ctx, .deadline_ms = kw_clock_ms() + link->opts.command_timeout_ms};
     STAILQ_INSERT_TAIL(&link->pending, p, entry);
-    if (link->pending_count++ == 0) arm_deadline(link);
+    if (link->pending_count++ == 0 || has_gated_output(link)) arm_deadline(link);
     return 0;
 }
 
@@ -454,9 +472,18 @@ int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_
 void kw_control_link_cork(struct kw_control_link *link, bool on) {
     link->corked = on;
     if (on || !link->cork_buffer.len || !link->conn) return;
-    /* A write error surfaces on the next read. */
-    (void)kw_stream_write(&link->conn->stream, link->cork_buffer.data, link->cork_buffer.len);
+    /* A shutdown or a write error surfaces on the next read, so that no callback runs inline. */
+    if (is_gate_closed(link)) {
+        (void)shutdown(kw_stream_fd(&link->conn->stream), SHUT_RDWR);
+    } else {
+        (void)kw_stream_write(&link->conn->stream, link->cork_buffer.data, link->cork_buffer.len);
+    }
     kw_str_clear(&link->cork_buffer);
+    if (has_gated_output(link)) arm_deadline(link);
+}
+
+void kw_control_link_set_gate(struct kw_control_link *link, struct kw_control_link_gate gate) {
+    link->gate = gate;
 }
 
 const char *kw_control_link_address(const struct kw_control_link *link) {

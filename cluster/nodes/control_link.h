@@ -64,6 +64,18 @@ int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_
  */
 void kw_control_link_cork(struct kw_control_link *link, bool on);
 
+/* A condition under which output may leave this process. */
+struct kw_control_link_gate {
+    bool (*is_open)(const void *ctx); /* NULL: always */
+    const void *ctx;                  /* borrowed for the life of the link */
+};
+
+/*
+ * Sets the gate for output that waits in this process, because the link is corked or its socket is full. If the gate
+ * has closed in the meantime, that output is discarded, and the connection is lost.
+ */
+void kw_control_link_set_gate(struct kw_control_link *link, struct kw_control_link_gate gate);
+
 /* Changes the options `command_timeout_ms`, for commands that are sent from now on, and `reply_max`. */
 void kw_control_link_set_limits(struct kw_control_link *link, unsigned command_timeout_ms, size_t reply_max);
 

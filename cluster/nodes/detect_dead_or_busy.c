@@ -403,6 +403,7 @@ static void connect_node(struct monitor *monitor) {
     };
     monitor->started_ms = kw_clock_ms();
     monitor->link = kw_control_link_new(prober->loop, &options);
+    kw_control_link_set_gate(monitor->link, prober->options.gate);
 }
 
 static void connect_batch(struct kw_prober *prober) {

@@ -54,6 +54,7 @@ struct kw_prober_options {
     const struct kw_control_link_auth *auth; /* borrowed until the prober is closed */
     const long long *down_after_ms;          /* borrowed and reread on each check; timeout for UNRESPONSIVE */
     const long long *busy_timeout_ms;        /* likewise; for how long a node can be busy */
+    struct kw_control_link_gate gate;        /* for the connections that kw_prober_command() uses */
     /* Called when a node's health, access or lease changes, or a reply to kw_prober_query() arrives. */
     void (*on_update)(void *ctx, const struct kw_probe *probe);
     void *ctx;

@@ -173,11 +173,8 @@ static void execute_step(struct kw_failover *failover, const struct kw_failover_
         failover->cancel_reason = next->why;
         failover->busy = kw_failover_record_op(failover, NULL);
         break;
-    case KW_DO_TAKEOVER: failover->busy = kw_failover_send_confirmed(failover); break;
-    case KW_DO_RESUME: /* without a reason to cancel, the node is already a replica */
-        failover->busy =
-            next->why ? kw_failover_send_confirmed(failover) : kw_failover_send_step(failover, node->id, next->action);
-        break;
+    case KW_DO_TAKEOVER: failover->busy = kw_failover_promote(failover); break;
+    case KW_DO_RESUME:
     case KW_DO_PAUSE:
     case KW_DO_REVOKE:
     case KW_DO_VIEW:

@@ -12,6 +12,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/nodes/failure_detector.h"
+#include "meta/leader/authority.h"
 #include "meta/settings/settings.h"
 
 struct kw_failover;
@@ -123,7 +124,7 @@ bool kw_failover_is_stuck(const struct kw_failover *failover, const char *id);
 const char *kw_failover_check_rebuild(const struct kw_failover *failover, const char *id);
 /*
  * Starts a full synchronization of a replica that has passed that check. `done` may run before this returns. Its reason
- * is empty if the replica is still leaving the in-sync set, so that the call must be repeated.
+ * is empty if the call must be repeated, as while the replica is still leaving the in-sync set.
  */
 void kw_failover_rebuild(struct kw_failover *failover, const char *id, kw_failover_done *done, void *ctx);
 
@@ -148,9 +149,15 @@ bool kw_failover_poll_position(struct kw_failover *failover, const char *id, con
 /* Publishes cluster-wide through any connected Redis node. The message is dropped if there is none. */
 void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);
 
-/* Sends a command on the node's monitoring connection, as kw_prober_command() does. */
+/* Returns this node's authority to change the Redis nodes, borrowed until `failover` is closed. It must not be NULL. */
+struct kw_authority *kw_failover_authority(const struct kw_failover *failover);
+
+/* Sends a command on the node's monitoring connection, as kw_authority_send() does. */
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                         int argc, const char **argv);
+/* The same for a command that changes nothing, as kw_node_query() does. */
+int kw_failover_read(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                     int argc, const char **argv);
 
 /* Returns the maintenance state of `failover`, borrowed, or NULL if `failover` is NULL. */
 struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failover);

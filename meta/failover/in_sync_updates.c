@@ -217,7 +217,7 @@ static void change_lease(struct kw_failover *failover, const struct shards *shar
     failover->node_states[index].grant_retry_ms = kw_clock_ms() + GRANT_RETRY_MS;
 }
 
-static void on_leadership_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
+static void on_grants_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
     struct kw_failover *failover = ctx;
     KW_ASSERT(failover->confirming_grants);
     failover->confirming_grants = false;
@@ -226,7 +226,7 @@ static void on_leadership_confirmed(void *ctx, int code, const struct kw_record_
     for (int i = 0; i < (int)failover->map->node_count; i++) {
         bool due = failover->node_states[i].grant_due;
         failover->node_states[i].grant_due = false;
-        if (due && !code && !failover->task.closing && failover->is_leader) change_lease(failover, &shards, i);
+        if (due && !code && !failover->task.closing) change_lease(failover, &shards, i);
     }
     kw_free(shards.first);
     kw_task_unref(&failover->task);
@@ -241,7 +241,7 @@ static void review_leases(struct kw_failover *failover, const struct shards *sha
         if (node_state->grant_due) node_state->serial = (uint64_t)informed_probe(failover, i)->info.lease_serial;
         any |= node_state->grant_due;
     }
-    if (!any || kw_raft_node_read(failover->options.raft_node, on_leadership_confirmed, failover)) return;
+    if (!any || kw_authority_confirm(failover->authority, on_grants_confirmed, failover)) return;
     failover->confirming_grants = true;
     failover->task.refs++;
 }

@@ -66,7 +66,8 @@ struct kw_failover {
     struct kw_task task;
     uv_loop_t *loop;
     struct kw_failover_options options;
-    struct kw_prober *prober; /* owned; NULL if no cluster is attached */
+    struct kw_authority *authority; /* owned; NULL while closing */
+    struct kw_prober *prober;       /* owned; NULL if no cluster is attached */
     struct kw_reporter *reporter;
     LIST_HEAD(, loss_case) losses;      /* owned; newest first (measure_lost_writes.c) */
     struct kw_maintenance *maintenance; /* owned; NULL while closing */
@@ -150,7 +151,8 @@ const char *kw_failover_node_name(const struct kw_map_node *node);
 const char *kw_failover_decimal(char out[KW_DECIMAL_SIZE], long long number);
 /* Handles a reply of the node at that index of the current map. It is not called if there is none, or no such node. */
 typedef void kw_node_reply_fn(struct kw_failover *failover, int index, const redisReply *reply, uint64_t sent_ms);
-void kw_failover_send(struct kw_failover *failover, const char *id, kw_node_reply_fn *fn, int argc, const char **argv);
+/* Returns false if kw_failover_command() has failed. */
+bool kw_failover_send(struct kw_failover *failover, const char *id, kw_node_reply_fn *fn, int argc, const char **argv);
 /* Returns true if the node is a primary in the map, and its new process has not had a lease yet. */
 bool kw_failover_has_restarted(const struct kw_failover *failover, unsigned index);
 
@@ -215,8 +217,8 @@ bool kw_failover_finish(struct kw_failover *failover, unsigned to);
 bool kw_failover_accept_order(struct kw_failover *failover, const struct kw_failover_next *next);
 /*
  * Promotes node `id`. An integer reply is the number of slots that it had missed. The script does nothing if it arrives
- * after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as kw_prober_command()
- * does.
+ * after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as
+ * kw_failover_command() does.
  */
 int kw_failover_send_takeover(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
                               void *ctx);
@@ -226,8 +228,8 @@ void kw_failover_print_outranked(struct kw_str *out, const struct kw_map *map, i
 bool kw_failover_send_bump(struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn);
 /* Sends the command of that action to node `id`. */
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
-/* Sends the current step, TAKEOVER or RESUME, after a quorum has confirmed that this node is the leader. */
-bool kw_failover_send_confirmed(struct kw_failover *failover);
+/* Sends the current step, TAKEOVER, after a quorum read. */
+bool kw_failover_promote(struct kw_failover *failover);
 
 /* ---- manual failover requests */
 

@@ -15,6 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/error.h"
 #include "base/log.h"
 #include "cluster/failover/lost_writes_estimate.h"
 #include "meta/failover/internal.h"
@@ -119,6 +120,7 @@ static void on_preserved(void *ctx, const redisReply *reply) {
 /*
  * Preserves the old primary's data. A resync deletes the AOF unless garbage collection is disabled. A node without an
  * AOF writes one now, because dump.rdb would be overwritten. Returns false if there is nothing to preserve.
+ * If the command is refused, the next poll sends it again.
  */
 static bool keep(struct loss_case *item, const struct kw_loss *loss) {
     const char *disable_gc[] = {"CONFIG", "SET", "aof-disable-auto-gc", "yes"}, *save[] = {"BGREWRITEAOF"};
@@ -127,8 +129,10 @@ static bool keep(struct loss_case *item, const struct kw_loss *loss) {
     if (!item->failover->options.settings->keep_lost || loss->bytes == 0 || !has_old_data) return false;
     const char **argv = info->aof_enabled ? disable_gc : save;
     int argc = info->aof_enabled ? KW_ARRAY_LEN(disable_gc) : KW_ARRAY_LEN(save);
-    item->preserving = kw_control_link_command(item->old.link, on_preserved, item, argc, argv, NULL) == 0;
-    return item->preserving;
+    struct kw_node_route route = {.link = item->old.link};
+    int err = kw_authority_send(item->failover->authority, route, on_preserved, item, argc, argv, NULL);
+    item->preserving = err == 0;
+    return item->preserving || err == KW_ENOTLEADER;
 }
 
 static void on_poll_timer(uv_timer_t *timer);
@@ -167,7 +171,7 @@ static void on_info(void *ctx, const redisReply *reply) {
 static void request_info(void *ctx) {
     struct peer *peer = ctx;
     const char *argv[] = {KW_NODE_INFO_COMMAND};
-    if (peer->link) (void)kw_control_link_command(peer->link, on_info, peer, KW_ARRAY_LEN(argv), argv, NULL);
+    (void)kw_node_query((struct kw_node_route){.link = peer->link}, on_info, peer, KW_ARRAY_LEN(argv), argv, NULL);
 }
 
 static void on_poll_timer(uv_timer_t *timer) {

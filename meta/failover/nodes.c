@@ -59,10 +59,24 @@ bool kw_failover_poll_position(struct kw_failover *failover, const char *id, con
     return false;
 }
 
+struct kw_authority *kw_failover_authority(const struct kw_failover *failover) {
+    KW_ASSERT(failover->authority);
+    return failover->authority;
+}
+
+static struct kw_node_route route_to(const struct kw_failover *failover, const char *id) {
+    return (struct kw_node_route){.prober = failover ? failover->prober : NULL, .id = id};
+}
+
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                         int argc, const char **argv) {
-    return failover && failover->prober ? kw_prober_command(failover->prober, id, fn, ctx, argc, argv, NULL)
-                                        : KW_EUNREACHABLE;
+    if (!failover || !failover->authority) return KW_EUNREACHABLE;
+    return kw_authority_send(failover->authority, route_to(failover, id), fn, ctx, argc, argv, NULL);
+}
+
+int kw_failover_read(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                     int argc, const char **argv) {
+    return kw_node_query(route_to(failover, id), fn, ctx, argc, argv, NULL);
 }
 
 struct request {
@@ -79,11 +93,13 @@ static void on_reply(void *ctx, const redisReply *reply) {
     kw_free(request);
 }
 
-void kw_failover_send(struct kw_failover *failover, const char *id, kw_node_reply_fn *fn, int argc, const char **argv) {
+bool kw_failover_send(struct kw_failover *failover, const char *id, kw_node_reply_fn *fn, int argc, const char **argv) {
     struct request *request = kw_malloc(sizeof(*request));
     *request = (struct request){.failover = failover, .fn = fn, .sent_ms = kw_clock_ms()};
     snprintf(request->id, sizeof(request->id), "%s", id);
-    if (kw_failover_command(failover, id, on_reply, request, argc, argv)) kw_free(request);
+    bool sent = kw_failover_command(failover, id, on_reply, request, argc, argv) == 0;
+    if (!sent) kw_free(request);
+    return sent;
 }
 
 void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {
@@ -95,6 +111,6 @@ void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *chan
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const char *id = failover->map->nodes[i].id;
         if ((int)i == pausing) continue;
-        if (kw_prober_command(failover->prober, id, NULL, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0) return;
+        if (kw_node_query(route_to(failover, id), NULL, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0) return;
     }
 }

@@ -8,10 +8,8 @@
 #include "lua/scripts/embedded.h"
 #include "meta/failover/internal.h"
 #include "meta/failover/migration_handover.h"
-#include "meta/leader/deadline.h"
 
-/* The plan's input goes stale after this. A quorum that is too slow for a TAKEOVER must still be able to cancel. */
-enum { CONFIRM_TAKEOVER_MS = 100, CONFIRM_RESUME_MS = 1000 };
+enum { CONFIRM_TAKEOVER_MS = 100 }; /* the plan's input goes stale after this */
 
 static void on_recorded(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_failover *failover = ctx;
@@ -183,7 +181,7 @@ int kw_failover_send_takeover(const struct kw_failover *failover, const char *id
     struct kw_str window = {0}, expected = {0};
     struct kw_slot_set uncertain = {0};
     if (!probe) return KW_EUNREACHABLE;
-    const char *expiry = KW_DECIMAL(kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
+    const char *expiry = KW_DECIMAL(kw_deadline_us(failover->authority, probe, KW_FAILOVER_EXPIRE_MS));
     kw_handover_print(&window, &uncertain, state, id, probe->info.valkey[0] != '\0');
     print_expected(&expected, map, kw_handover_primary(map, id), &uncertain);
     const char *argv[] = {"EVAL",       kw_lua_failover_takeover, "0", expiry, probe->info.run_id, window.data,
@@ -199,9 +197,9 @@ int kw_failover_send_takeover(const struct kw_failover *failover, const char *id
 bool kw_failover_send_bump(struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn) {
     const struct kw_probe *probe = kw_prober_find(failover->prober, id);
     if (!probe) return false;
-    const char *expiry = KW_DECIMAL(kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
+    const char *expiry = KW_DECIMAL(kw_deadline_us(failover->authority, probe, KW_FAILOVER_EXPIRE_MS));
     const char *argv[] = {"EVAL_RO", kw_lua_failover_bump_epoch, "0", expiry}; /* also while writes are paused */
-    return kw_prober_command(failover->prober, id, fn, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;
+    return kw_failover_command(failover, id, fn, failover, KW_ARRAY_LEN(argv), argv) == 0;
 }
 
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
@@ -225,9 +223,11 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
         kw_failover_prepare_lease(failover);
         return kw_failover_send_takeover(failover, id, on_reply, failover) == 0;
     }
-    KW_ASSERT(action == KW_DO_PAUSE || action == KW_DO_RESUME || action == KW_DO_VIEW);
-    const char **argv = action == KW_DO_PAUSE ? pause : action == KW_DO_RESUME ? resume : view;
-    return kw_failover_command(failover, id, on_reply, failover, argv == pause ? KW_ARRAY_LEN(pause) : 2, argv) == 0;
+    if (action == KW_DO_VIEW) return kw_failover_read(failover, id, on_reply, failover, KW_ARRAY_LEN(view), view) == 0;
+    if (action == KW_DO_PAUSE)
+        return kw_failover_command(failover, id, on_reply, failover, KW_ARRAY_LEN(pause), pause) == 0;
+    KW_ASSERT(action == KW_DO_RESUME);
+    return kw_failover_command(failover, id, on_reply, failover, KW_ARRAY_LEN(resume), resume) == 0;
 }
 
 static void on_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
@@ -235,22 +235,21 @@ static void on_confirmed(void *ctx, int code, const struct kw_record_result *res
     uint64_t version = failover->op_version;
     if (failover->task.closing) code = KW_ECLOSED;
     if (!code) kw_failover_load_op(failover);
-    bool promotes = failover->step.action == KW_DO_TAKEOVER;
-    bool valid = !code && failover->is_leader && version == failover->op_version &&
-                 kw_clock_ms() - failover->step_started_ms < (promotes ? CONFIRM_TAKEOVER_MS : CONFIRM_RESUME_MS);
-    const char *id = promotes ? failover->op.to : failover->op.from;
-    if (!valid || !kw_failover_send_step(failover, id, failover->step.action)) kw_failover_step_done(failover, false);
+    bool is_current =
+        !code && version == failover->op_version && kw_clock_ms() - failover->step_started_ms < CONFIRM_TAKEOVER_MS;
+    if (!is_current || !kw_failover_send_step(failover, failover->op.to, KW_DO_TAKEOVER))
+        kw_failover_step_done(failover, false);
     kw_task_unref(&failover->task);
 }
 
 /*
- * A new or recently paused leader may have a stale record. TAKEOVER is irreversible, and the RESUME of a
- * cancellation could end the pause that a later leader relies on.
+ * TAKEOVER is irreversible, so a confirmation from before the plan is not enough. The read also shows that the record
+ * still names this replica.
  */
-bool kw_failover_send_confirmed(struct kw_failover *failover) {
+bool kw_failover_promote(struct kw_failover *failover) {
     KW_ASSERT(failover->op_version && failover->op.step == KW_FAILOVER_PROMOTE);
     failover->step_started_ms = kw_clock_ms();
-    if (kw_raft_node_read(failover->options.raft_node, on_confirmed, failover)) return false;
+    if (kw_authority_confirm(failover->authority, on_confirmed, failover)) return false;
     failover->task.refs++;
     return true;
 }

@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/error.h"
 #include "base/log.h"
 #include "meta/failover/internal.h"
 
@@ -76,16 +77,22 @@ static void advance(struct kw_failover *failover, int index, kw_failover_done *d
         if (done) done(ctx, "");
         return;
     }
-    *rebuild = (struct kw_failover_rebuild){.excluded_until_ms = rebuild->excluded_until_ms,
-                                            .next_ms = kw_clock_ms() + INTERVAL_MS};
-    kw_log(KW_LOG_WARNING, "failover: Rebuilding replica %s:%u with a full synchronization, %s.", node->host,
-           node->port, done ? "as requested" : "because it cannot catch up with its primary");
     /* The node rejects the command if it has been promoted or has changed its history since. */
     const char *argv[] = {"PSYNC", kw_failover_probe(failover, node->id)->info.replid, "none", "FAILOVER"};
     struct attempt *attempt = kw_calloc(1, sizeof(*attempt));
     *attempt = (struct attempt){.done = done, .ctx = ctx};
     snprintf(attempt->node, sizeof(attempt->node), "%s:%u", node->host, node->port);
-    if (kw_failover_command(failover, node->id, on_reply, attempt, KW_ARRAY_LEN(argv), argv)) on_reply(attempt, NULL);
+    int err = kw_failover_command(failover, node->id, on_reply, attempt, KW_ARRAY_LEN(argv), argv);
+    if (err == KW_ENOTLEADER) { /* this does not count as an attempt */
+        kw_free(attempt);
+        if (done) done(ctx, "");
+        return;
+    }
+    *rebuild = (struct kw_failover_rebuild){.excluded_until_ms = rebuild->excluded_until_ms,
+                                            .next_ms = kw_clock_ms() + INTERVAL_MS};
+    kw_log(KW_LOG_WARNING, "failover: Rebuilding replica %s:%u with a full synchronization, %s.", node->host,
+           node->port, done ? "as requested" : "because it cannot catch up with its primary");
+    if (err) on_reply(attempt, NULL);
     kw_prober_query(failover->prober, node->id);
 }
 

@@ -13,7 +13,6 @@
 #include "lua/scripts/embedded.h"
 #include "meta/failover/internal.h"
 #include "meta/failover/migration_handover.h"
-#include "meta/leader/deadline.h"
 
 enum { EXPIRE_MS = 500, REJOIN_DELAY_MS = 1000, RECLAIM_DELAY_MS = 250 };
 
@@ -54,16 +53,17 @@ static void rejoin(struct kw_failover *failover, unsigned index) {
                              *primary = &failover->map->nodes[node->primary_index];
     const struct kw_probe *probe = kw_failover_probe(failover, node->id);
     const struct kw_node_info *successor = &kw_failover_probe(failover, primary->id)->info;
-    const char *expiry = KW_DECIMAL(kw_deadline_us(probe, EXPIRE_MS)), *offset = KW_DECIMAL(successor->second_offset);
+    const char *expiry = KW_DECIMAL(kw_deadline_us(failover->authority, probe, EXPIRE_MS)),
+               *offset = KW_DECIMAL(successor->second_offset);
     bool keeps = failover->options.settings->keep_lost || failover->node_states[index].disputed_ms ||
                  kw_maintenance_has_problem(failover->maintenance, primary->id, KW_PROBLEM_SLOTS);
     const char *keys = keeps ? "keep" : "flush";
     const char *argv[] = {"EVAL", kw_lua_failover_rejoin, "0", expiry, primary->id, successor->replid2, offset, keys};
     static struct kw_log_limit limit; /* the node may reject it for a while */
+    if (!kw_failover_send(failover, node->id, on_rejoined, KW_ARRAY_LEN(argv), argv)) return;
     if (!keeps)
         kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Node %s:%u has rejoined. Making it a replica of %s:%u.",
                        node->host, node->port, primary->host, primary->port);
-    kw_failover_send(failover, node->id, on_rejoined, KW_ARRAY_LEN(argv), argv);
     kw_prober_query(failover->prober, node->id);
 }
 
@@ -93,7 +93,7 @@ static void follow_moved_primary(struct kw_failover *failover, unsigned index, u
     if (!moved && node->sync == KW_SYNC_IN) return;
     const char *argv[] = {"EVAL_RO", kw_lua_failover_reconnect, "0", primary->id, primary_probe->info.replid2};
     node_state->reconnect_ms = now;
-    (void)kw_prober_command(failover->prober, node->id, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
+    (void)kw_failover_command(failover, node->id, NULL, NULL, KW_ARRAY_LEN(argv), argv);
 }
 
 /* ---- stale claims */
@@ -144,8 +144,7 @@ static bool may_outbid(const struct kw_failover *failover, unsigned primary) {
 static void bump_next_node(struct kw_failover *failover) {
     unsigned index = failover->bump_turn++ % failover->map->node_count;
     const struct kw_probe *probe = kw_failover_probe_at(failover, index);
-    if (!failover->is_leader || failover->op_version || !probe || probe->health != KW_HEALTH_UP || !probe->info_ms)
-        return;
+    if (failover->op_version || !probe || probe->health != KW_HEALTH_UP || !probe->info_ms) return;
     bool is_replica = kw_node_info_is_replica(&probe->info) && !failover->map->nodes[index].replaced;
     if (failover->map->nodes[index].primary ? may_outbid(failover, index) : is_replica)
         (void)kw_failover_send_bump(failover, probe->id, NULL);
@@ -173,7 +172,7 @@ static void reclaim(struct kw_failover *failover, unsigned primary, bool outbids
     node_state->reclaim_ms = now;
     struct kw_slot_set slots = {0};
     struct kw_str ranges = {0}, outranked = {0};
-    const char *expiry = KW_DECIMAL(kw_deadline_us(probe, EXPIRE_MS));
+    const char *expiry = KW_DECIMAL(kw_deadline_us(failover->authority, probe, EXPIRE_MS));
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (failover->map->owner[slot] == (int)primary) kw_slot_set_add(&slots, slot);
     }
@@ -226,7 +225,7 @@ static void verify_slots(struct kw_failover *failover, unsigned index, uint64_t 
 }
 
 void kw_failover_restore_roles(struct kw_failover *failover, uint64_t now) {
-    if (!failover->is_leader || !failover->prober || !kw_failover_enabled(failover) || failover->op_version) return;
+    if (!failover->prober || !kw_failover_enabled(failover) || failover->op_version) return;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
         follow_moved_primary(failover, i, now);

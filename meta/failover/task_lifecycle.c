@@ -50,6 +50,7 @@ static void load_map(struct kw_failover *failover) {
         struct kw_prober_options options = {.auth = failover->options.auth,
                                             .down_after_ms = &failover->options.settings->down_after_ms,
                                             .busy_timeout_ms = &failover->options.settings->busy_timeout_ms,
+                                            .gate = kw_authority_gate(failover->authority),
                                             .on_update = on_probe,
                                             .ctx = failover};
         failover->prober = kw_prober_new(failover->loop, &options);
@@ -90,6 +91,7 @@ static void on_tick(uv_timer_t *timer) {
 void kw_failover_update(struct kw_failover *failover) {
     if (!failover || failover->task.closing) return;
     bool is_leader = kw_raft_node_role(failover->options.raft_node) == KW_ROLE_LEADER;
+    kw_authority_update(failover->authority);
     load_map(failover);
     if (is_leader != failover->is_leader) {
         failover->is_leader = is_leader;
@@ -114,6 +116,11 @@ void kw_failover_update(struct kw_failover *failover) {
     kw_task_schedule(&failover->task, 0);
 }
 
+/* Repeats the steps that were refused. A new leader's first confirmation can also bring its state up to date. */
+static void on_authority_gained(void *ctx) {
+    kw_failover_update(ctx);
+}
+
 /* ---- lifecycle */
 
 static void destroy(void *owner) {
@@ -132,7 +139,13 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     failover->loop = loop;
     failover->options = *options;
     failover->reporter = kw_reporter_new(loop, options->raft_node, options->settings->secret);
+    struct kw_authority_options authority = {.raft_node = options->raft_node,
+                                             .election_ms = (unsigned)options->settings->election_timeout_ms,
+                                             .on_gained = on_authority_gained,
+                                             .ctx = failover};
+    failover->authority = kw_authority_new(loop, &authority);
     struct kw_maintenance_options maintenance = {.raft_node = options->raft_node,
+                                                 .authority = failover->authority,
                                                  .auth = options->auth,
                                                  .failover_enabled = &options->settings->failover,
                                                  .prober = &failover->prober,
@@ -163,5 +176,7 @@ void kw_failover_close(struct kw_failover *failover) {
     failover->maintenance = NULL;
     kw_reporter_free(failover->reporter);
     kw_lost_writes_prune(failover, NULL);
+    kw_authority_close(failover->authority);
+    failover->authority = NULL;
     uv_close((uv_handle_t *)&failover->tick, on_timer_closed);
 }

@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/error.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
@@ -145,7 +146,9 @@ static void on_position(void *ctx, const redisReply *reply) {
 }
 
 static void count_request(struct kw_family_shard *shard, int err) {
-    if (err)
+    if (err == KW_ENOTLEADER)
+        fail(shard, "the metadata leader stalled before it could send a command");
+    else if (err)
         fail(shard, "it is unreachable");
     else
         shard->round->waiting++;
@@ -154,8 +157,11 @@ static void count_request(struct kw_family_shard *shard, int err) {
 void kw_family_round_send(struct kw_family_shard *shard, struct kw_node_command *call, bool confirms,
                           kw_control_link_reply_fn *fn) {
     const char *info[] = {"INFO", "replication", "memory"};
-    count_request(shard, kw_node_command_send(call, shard->link, fn ? fn : on_reply, shard));
-    if (confirms) count_request(shard, kw_control_link_command(shard->link, on_position, shard, 3, info, NULL));
+    const struct kw_authority *authority = kw_failover_authority(shard->round->failover);
+    count_request(shard, kw_node_command_send(call, authority, shard->link, fn ? fn : on_reply, shard));
+    if (confirms)
+        count_request(shard,
+                      kw_node_query((struct kw_node_route){.link = shard->link}, on_position, shard, 3, info, NULL));
 }
 
 /*

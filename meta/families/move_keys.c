@@ -382,11 +382,17 @@ static bool is_connected(const struct kw_family_round *round) {
     return true;
 }
 
+/* A refused command would count as a failure of its node, so the next step waits instead. */
+static bool awaits_authority(const struct kw_family_mover *mover) {
+    bool is_attached = kw_meta_state_map(kw_mover_state(mover))->node_count > 0;
+    return is_attached && mover->round.count > 0 && !kw_authority_is_held(kw_failover_authority(mover->round.failover));
+}
+
 static void run(uv_timer_t *timer) {
     struct kw_family_mover *mover = timer->data;
     struct kw_family_round *round = &mover->round;
     kw_task_schedule(&mover->task, mover->step == KW_MOVER_IDLE ? IDLE_MS : KW_MOVER_RETRY_MS);
-    if (mover->is_recording) return;
+    if (mover->is_recording || awaits_authority(mover)) return;
     bool is_changing = mover->step >= KW_MOVER_CONNECTING && mover->step < KW_MOVER_FINISHING;
     bool has_new_shards = (is_changing || round->waiting) && kw_family_round_connect(round, true);
     if (mover->step == KW_MOVER_SETTLING && kw_clock_ms() > mover->deadline_ms) kw_family_round_connect(round, false);

@@ -44,8 +44,8 @@ void kw_node_command_append(struct kw_node_command *command, const struct kw_nod
     for (unsigned i = 0; i < other->count; at += other->lens[i++]) kw_node_command_arg(command, at, other->lens[i]);
 }
 
-int kw_node_command_send(struct kw_node_command *command, struct kw_control_link *link, kw_control_link_reply_fn *fn,
-                         void *ctx) {
+int kw_node_command_send(struct kw_node_command *command, const struct kw_authority *authority,
+                         struct kw_control_link *link, kw_control_link_reply_fn *fn, void *ctx) {
     KW_ASSERT(command->count > 0);
     const char **argv = (const char **)kw_calloc(command->count, sizeof(char *));
     const char *at = command->bytes.data;
@@ -53,7 +53,8 @@ int kw_node_command_send(struct kw_node_command *command, struct kw_control_link
         argv[i] = at;
         at += command->lens[i];
     }
-    int err = kw_control_link_command(link, fn, ctx, (int)command->count, argv, command->lens);
+    struct kw_node_route route = {.link = link};
+    int err = kw_authority_send(authority, route, fn, ctx, (int)command->count, argv, command->lens);
     kw_free((void *)argv);
     kw_node_command_deinit(command);
     return err;

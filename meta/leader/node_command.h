@@ -2,7 +2,7 @@
 #pragma once
 
 #include "base/str.h"
-#include "cluster/nodes/control_link.h"
+#include "meta/leader/authority.h"
 
 /* A command under construction. */
 struct kw_node_command {
@@ -19,6 +19,6 @@ void kw_node_command_number(struct kw_node_command *command, long long number);
 void kw_node_command_words(struct kw_node_command *command, const char *format, ...) KW_PRINTF(2, 3);
 /* Appends all arguments of `other`. */
 void kw_node_command_append(struct kw_node_command *command, const struct kw_node_command *other);
-/* Sends the command as kw_control_link_command() does, and frees the command. */
-int kw_node_command_send(struct kw_node_command *command, struct kw_control_link *link, kw_control_link_reply_fn *fn,
-                         void *ctx);
+/* Sends the command as kw_authority_send() does, and frees the command. */
+int kw_node_command_send(struct kw_node_command *command, const struct kw_authority *authority,
+                         struct kw_control_link *link, kw_control_link_reply_fn *fn, void *ctx);

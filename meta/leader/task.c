@@ -1,4 +1,4 @@
-/* The step timer, Raft submissions and reference counting that the failover and the migration share. */
+/* The step timer, Raft submissions and reference counting that the leader's tasks share. */
 #include "meta/leader/task.h"
 
 void kw_task_init(struct kw_task *task, uv_loop_t *loop, struct kw_raft_node *raft_node, uv_timer_cb run,

@@ -1,5 +1,5 @@
 /*
- * Shared by the failover and the migration: a timer that runs the next step, writes to the Raft log, and a
+ * Shared by the leader's tasks: a timer that runs the next step, writes to the Raft log, and a
  * reference count that keeps the owner alive until its last callback has run. Loop thread.
  */
 #pragma once

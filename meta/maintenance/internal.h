@@ -48,7 +48,7 @@ struct kw_maintained_node {
     /* The running step. */
     void (*finish)(struct kw_maintained_node *node); /* NULL: idle */
     unsigned pending;                                /* outstanding replies */
-    bool interrupted;                                /* the connection failed or the node was busy */
+    bool interrupted;                                /* a command was refused or lost, or the node was busy */
     char error[KW_MAINTENANCE_ERROR_SIZE];           /* the first error reply */
     char write_error[KW_MAINTENANCE_ERROR_SIZE];     /* why the probe's write was rejected */
     char probed_user[KW_MAINTENANCE_ERROR_SIZE / 2];
@@ -65,12 +65,6 @@ struct kw_maintenance {
     void *released_ctx;
     bool release_waits; /* also for nodes that are not known to be running */
     uint64_t release_deadline_ms, sweep_ms;
-    enum {
-        KW_PROGRESS_STALE,
-        KW_PROGRESS_AWAITED,
-        KW_PROGRESS_CURRENT
-    } state;    /* whether the previous leader's writes are applied */
-    bool freed; /* while KW_PROGRESS_AWAITED; the callback frees the memory */
 };
 
 /* ---- maintenance.c */

@@ -52,25 +52,6 @@ const struct kw_probe *kw_maintenance_running_probe(const struct kw_maintained_n
     return probe && probe->info_ms ? probe : NULL;
 }
 
-static void on_state_current(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
-    struct kw_maintenance *maint = ctx;
-    if (maint->freed) {
-        kw_free(maint);
-        return;
-    }
-    maint->state = !code && maint->nodes.count > 0 ? KW_PROGRESS_CURRENT : KW_PROGRESS_STALE;
-    if (maint->state == KW_PROGRESS_CURRENT) kw_maintenance_tick(maint);
-}
-
-/* A new leader may not have applied the latest progress records yet. Returns true once it has. */
-static bool await_state(struct kw_maintenance *maint) {
-    if (maint->state == KW_PROGRESS_STALE && maint->nodes.count > 0 &&
-        kw_raft_node_read(maint->options.raft_node, on_state_current, maint) == 0) {
-        maint->state = KW_PROGRESS_AWAITED;
-    }
-    return maint->state == KW_PROGRESS_CURRENT;
-}
-
 bool kw_maintenance_may_manage(const struct kw_maintenance *maint, const char *id) {
     const struct kw_maintained_node *node = kw_maintenance_find_node(maint, id);
     return !maint->released && (!node || kw_clock_ms() >= node->hold_until_ms);
@@ -95,7 +76,8 @@ void kw_maintenance_complete_command(struct kw_maintained_node *node) {
 
 void kw_maintenance_send_command(struct kw_maintained_node *node, kw_control_link_reply_fn *on_reply, int argc,
                                  const char **argv, const size_t *lens) {
-    if (kw_control_link_command(node->link, on_reply, node, argc, argv, lens) == 0) {
+    struct kw_node_route route = {.link = node->link};
+    if (kw_authority_send(node->maint->options.authority, route, on_reply, node, argc, argv, lens) == 0) {
         node->pending++;
     } else {
         node->interrupted = true;
@@ -146,7 +128,8 @@ static void share_spread(struct kw_maintained_node *node, const struct kw_probe 
     if (item.version == node->process.spread_version || !probe->info.has_module) return;
     char *value = kw_strndup(item.value_len ? item.value : "", item.value_len);
     const char *argv[] = {"KW.PUBSUB", "SPREAD", value};
-    if (kw_prober_command(*options->prober, probe->id, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL) == 0)
+    struct kw_node_route route = {.prober = *options->prober, .id = probe->id};
+    if (kw_authority_send(options->authority, route, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL) == 0)
         node->process.spread_version = item.version;
     kw_free(value);
 }
@@ -209,7 +192,8 @@ static void on_new_process(struct kw_maintained_node *node, const struct kw_prob
 }
 
 void kw_maintenance_tick(struct kw_maintenance *maint) {
-    bool current = await_state(maint);
+    /* Until its first confirmation, a new leader may not have applied the latest progress records. */
+    bool current = maint->nodes.count > 0 && kw_authority_is_held(maint->options.authority);
     for (struct kw_maintained_node *node = NULL; current && (node = kw_maintenance_next_node(maint, node));) {
         const struct kw_probe *probe = kw_maintenance_running_probe(node);
         if (!probe) continue;
@@ -330,7 +314,6 @@ static void sync_nodes(struct kw_maintenance *maint, const struct kw_map *map) {
 
 void kw_maintenance_set_map(struct kw_maintenance *maint, const struct kw_map *map) {
     struct kw_maintained_node *next;
-    if (!map && maint->state == KW_PROGRESS_CURRENT) maint->state = KW_PROGRESS_STALE;
     if (map) sync_nodes(maint, map);
     for (struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node; node = next) {
         next = kw_maintenance_next_node(maint, node);
@@ -349,6 +332,5 @@ struct kw_maintenance *kw_maintenance_new(uv_loop_t *loop, const struct kw_maint
 void kw_maintenance_free(struct kw_maintenance *maint) {
     kw_maintenance_set_map(maint, NULL);
     kw_table_deinit(&maint->nodes);
-    maint->freed = true;
-    if (maint->state != KW_PROGRESS_AWAITED) kw_free(maint);
+    kw_free(maint);
 }

@@ -14,6 +14,7 @@
 
 #include "base/str.h"
 #include "cluster/nodes/failure_detector.h"
+#include "meta/leader/authority.h"
 #include "meta/state/slot_map.h"
 
 struct kw_maintenance;
@@ -37,7 +38,8 @@ enum kw_failover_mode {
 };
 
 struct kw_maintenance_options {
-    struct kw_raft_node *raft_node; /* borrowed, like the next three */
+    struct kw_raft_node *raft_node; /* borrowed, like the other pointers */
+    const struct kw_authority *authority;
     const struct kw_control_link_auth *auth;
     const bool *failover_enabled;
     struct kw_prober *const *prober; /* points to NULL while no cluster is attached */

@@ -22,7 +22,7 @@
 #include "meta/failover/migration_handover.h"
 #include "meta/families/move.h"
 
-enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, AFFINITY_CHECK_MS = 1000 };
+enum { RETRY_MS = 20, AUTHORITY_WAIT_MS = 5, ALARM_GRACE_MS = 1000, AFFINITY_CHECK_MS = 1000 };
 enum { COMMAND_TIMEOUT_MS = 2500 }; /* Valkey's SETSLOT waits 2 seconds for a replica before it reports that */
 enum { REPLY_MAX = 256 << 20 };     /* one reply has the code of all function libraries */
 enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
@@ -221,6 +221,15 @@ static const char *stall_reason(struct kw_migration *mig) {
     return stall->first_ms && stall->last_ms - stall->first_ms >= STALL_GRACE_MS ? stall->reason : NULL;
 }
 
+/* A refused command would restart the window, so a step that goes to the nodes waits instead. */
+static void await_authority(const struct kw_migration *mig, struct kw_migration_next *next) {
+    enum kw_migration_action action = next->action;
+    bool uses_nodes = action != KW_MIGRATION_WAIT && action != KW_MIGRATION_RECORD && action != KW_MIGRATION_FINISH;
+    if (uses_nodes && !kw_authority_is_held(kw_migration_authority(mig)))
+        *next = (struct kw_migration_next){
+            .action = KW_MIGRATION_WAIT, .wait_ms = AUTHORITY_WAIT_MS, .why = KW_MIGRATION_QUORUM_REASON};
+}
+
 static void execute_step(struct kw_migration *mig, const struct kw_migration_next *next) {
     bool waits = next->action == KW_MIGRATION_WAIT || (next->action == KW_MIGRATION_CONFIRM &&
                                                        mig->step.action == KW_MIGRATION_CONFIRM && !mig->step_rejected);
@@ -366,6 +375,7 @@ static void evaluate(uv_timer_t *timer) {
         world.hold = KW_MIGRATION_REPLICA_REASON;
     kw_migration_plan(&next, &world);
     kw_migrator_admit(mig, &next);
+    await_authority(mig, &next);
     execute_step(mig, &next);
     const struct kw_migrator *migrator = mig->migrator;
     if (mig == migrator->sources && migrator->affinity.count && migrator->op.step == KW_MIGRATION_ENDED)
@@ -427,6 +437,9 @@ static void load_failover(struct kw_migration *mig) {
 void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
     if (is_leader != mig->is_leader) {
         mig->is_leader = is_leader;
+        /* This node may lead again before the replies arrive. They could then describe keys that have moved since. */
+        mig->step_ok = false;
+        mig->step_halted = true;
         kw_node_command_deinit(&mig->sending.expiries);
         kw_args_deinit(&mig->atomic_state.libraries);
         kw_pace_begin(&mig->pace, kw_clock_us());

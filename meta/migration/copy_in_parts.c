@@ -69,8 +69,9 @@ void kw_parts_discard(struct kw_migration *mig) {
     kw_parts_delete_copies(mig);
     wait_for_replicas(mig);
     kw_parts_unstage(mig);
-    (void)kw_control_link_command(mig->from.link, NULL, NULL, 4, (const char *[]){"KW.PARTS", "START", mig->to.id, "0"},
-                                  NULL);
+    struct kw_node_command stop = {0};
+    kw_node_command_words(&stop, "KW.PARTS START %s 0", mig->to.id);
+    (void)kw_node_command_send(&stop, kw_migration_authority(mig), mig->from.link, NULL, NULL);
 }
 
 /* ---- one part */

@@ -87,15 +87,17 @@ static void publish_marker(struct kw_migration *mig, const char *verb, struct kw
 }
 
 static void release_notifications(struct kw_migration *mig, struct kw_arg names) {
-    if (mig->sending.target_holds && kw_migration_can_continue(mig, &mig->to))
+    if (mig->sending.target_holds && kw_migration_can_continue(mig, &mig->to)) {
         publish_marker(mig, "release", names, kw_migration_ignore_error);
+        if (mig->step_halted) kw_str_append(&mig->sending.unreleased, names.data, names.len); /* ACCEPT sends it */
+    }
     mig->sending.target_holds = false;
 }
 
 void kw_migration_release_failed_batch(struct kw_migration *mig) {
     struct kw_str *names = &mig->sending.unreleased;
     if (names->len) publish_marker(mig, "release", (struct kw_arg){names->data, names->len}, kw_migration_ignore_error);
-    kw_str_clear(names);
+    if (!mig->step_halted) kw_str_clear(names);
 }
 
 /* With a distant target, the round trips of many slots would block the source for too long. */
@@ -208,7 +210,7 @@ static bool on_held(struct kw_migration *mig, const redisReply *reply) {
     if (mig->sending.target_holds && mig->sending.shares_target) mig->confirmed = false;
     mig->sending.shares_target = ok && !mig->sending.target_holds;
     if (ok && mig->confirmed) {
-        mig->after_replies = send_to_source; /* a successor's repair would delete what a former leader sends */
+        mig->after_replies = send_to_source;
     } else {
         release_notifications(mig, kw_arg_of(""));
     }

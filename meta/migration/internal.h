@@ -16,6 +16,8 @@
 
 #define KW_MIGRATION_NO_ROOM "a slot's large keys would leave the target with less than 10% of its maxmemory free"
 
+#define KW_MIGRATION_QUORUM_REASON "the metadata leader keeps stalling, or the other metadata nodes respond too slowly"
+
 enum { KW_MIGRATION_LANES = 32 };
 
 /* The source or target primary. */
@@ -92,14 +94,14 @@ struct kw_migration {
     bool failover;                     /* one is running, and does not wait for us */
     struct kw_migration_peer from, to; /* of the first transfer */
     struct kw_migration_progress progress;
-    struct kw_migration_next step;                   /* the step in progress */
-    bool busy, step_ok;                              /* step_ok: all of its replies so far were successful */
-    bool step_rejected;                              /* a node has replied to this step with an error */
-    bool is_late;                                    /* the latest reply was from a script that missed its deadline */
-    unsigned waiting;                                /* outstanding replies */
+    struct kw_migration_next step; /* the step in progress */
+    bool busy, step_ok;            /* step_ok: all of its replies so far were successful */
+    bool step_rejected;            /* a node has replied to this step with an error */
+    bool step_halted;              /* the leader has lacked its authority during this step, which sends nothing more */
+    bool is_late;                  /* the latest reply was from a script that missed its deadline */
+    unsigned waiting;              /* outstanding replies */
     void (*after_replies)(struct kw_migration *mig); /* continues the step if all of them succeed; may be NULL */
     uint64_t step_started_us, phase_started_ms;
-    uint64_t replied_ms;     /* when all outstanding commands last succeeded */
     unsigned expire_ms;      /* of its scripts; never shrinks during an operation */
     unsigned long long keys; /* migrated so far in this window */
     unsigned slot_us;        /* how long TAKE blocks the target per slot, as a moving average; 0: unknown */
@@ -142,6 +144,10 @@ static inline const struct kw_meta_state *kw_migration_state(const struct kw_mig
 
 static inline struct kw_map *kw_migration_map(const struct kw_migration *mig) {
     return kw_meta_state_map(kw_migration_state(mig));
+}
+
+static inline const struct kw_authority *kw_migration_authority(const struct kw_migration *mig) {
+    return kw_failover_authority(mig->options.failover);
 }
 
 /* Returns true if a failover is replacing this primary. */

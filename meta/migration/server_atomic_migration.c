@@ -135,8 +135,8 @@ static bool parse_report(struct kw_atomic_report *report, const redisReply *repl
 static bool read_report(struct kw_migration *mig, const redisReply *reply) {
     struct kw_atomic_window *window = &mig->atomic_state.window;
     struct kw_atomic_report *report = mig->replying == &mig->from ? &window->source : &window->target;
-    if (!kw_migration_check_reply(mig, reply) || mig->task.closing || !mig->is_leader ||
-        mig->op.step != KW_MIGRATION_ATOMIC || !parse_report(report, reply, kw_slot_set_next(&mig->op.window, 0)))
+    if (!kw_migration_check_reply(mig, reply) || mig->task.closing || mig->op.step != KW_MIGRATION_ATOMIC ||
+        !parse_report(report, reply, kw_slot_set_next(&mig->op.window, 0)))
         return false;
     if (report == &window->source) {
         const char *info = kw_redis_string(reply->element[JOB_INFO]);
@@ -455,11 +455,11 @@ static void cancel_job(struct kw_migration *mig, const char *problem) {
 
 /* Redis would restart the job with the source's successor and pause it, while POLL may still wait for the source. */
 bool kw_atomic_on_failover(struct kw_migration *mig) {
-    if (!mig->is_leader || mig->op.step != KW_MIGRATION_ATOMIC || !kw_migration_is_replaced(mig, &mig->from) ||
+    if (mig->op.step != KW_MIGRATION_ATOMIC || !kw_migration_is_replaced(mig, &mig->from) ||
         !kw_migration_can_continue(mig, &mig->to))
         return false;
     struct kw_node_command call = build_action(mig, &mig->to, "cancel");
-    (void)kw_node_command_send(&call, mig->to.link, NULL, NULL); /* POLL repeats it */
+    (void)kw_node_command_send(&call, kw_migration_authority(mig), mig->to.link, NULL, NULL); /* POLL repeats it */
     return mig->busy && mig->step.action == KW_MIGRATION_POLL;
 }
 

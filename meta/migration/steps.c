@@ -9,11 +9,11 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/error.h"
 #include "base/log.h"
 #include "base/secret.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
-#include "meta/leader/deadline.h"
 #include "meta/migration/internal.h"
 
 enum {
@@ -109,7 +109,7 @@ static void list_replica_links(struct kw_migration *mig, struct kw_migration_pee
     else if (kw_clock_ms() - peer->listed_ms < SILENT_MS || !count_lost(mig, peer, true) || needs_laggard(mig, peer))
         return;
     const char *argv[] = {"CLIENT", "LIST", "TYPE", "replica"};
-    if (kw_failover_command(mig->options.failover, peer->id, on_replica_links, peer, KW_ARRAY_LEN(argv), argv)) return;
+    if (kw_failover_read(mig->options.failover, peer->id, on_replica_links, peer, KW_ARRAY_LEN(argv), argv)) return;
     peer->is_listing = true;
     mig->task.refs++;
 }
@@ -188,30 +188,9 @@ static void record_progress(struct kw_migration *mig) {
     kw_migration_step_done(mig, pause_ms);
 }
 
-static void reply_done(struct kw_migration *mig, bool ok);
-
-static void on_leadership_checked(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
-    reply_done(ctx, code == 0);
-}
-
-/* After a long gap, this process may have been paused. Its scripts would get fresh deadlines, and delete live keys. */
-static bool may_have_successor(const struct kw_migration *mig) {
-    return !mig->is_leader || kw_clock_ms() - mig->replied_ms >= KW_MIGRATION_EXPIRE_MAX_MS;
-}
-
-/* Returns true if the step waits for a quorum before it continues. */
-static bool check_leadership(struct kw_migration *mig) {
-    bool needs_quorum = may_have_successor(mig);
-    mig->replied_ms = kw_clock_ms();
-    if (!needs_quorum) return false;
-    mig->step_ok = kw_raft_node_read(mig->options.raft_node, on_leadership_checked, mig) == 0;
-    return mig->step_ok;
-}
-
 static void reply_done(struct kw_migration *mig, bool ok) {
     KW_ASSERT(mig->waiting > 0);
     mig->step_ok = mig->step_ok && ok;
-    if (mig->waiting == 1 && mig->step_ok && !mig->task.closing && check_leadership(mig)) return;
     void (*next)(struct kw_migration *) = mig->waiting == 1 ? mig->after_replies : NULL;
     if (next) {
         mig->after_replies = NULL;
@@ -223,7 +202,8 @@ static void reply_done(struct kw_migration *mig, bool ok) {
     if (finished && mig->step_ok) {
         record_progress(mig);
     } else if (finished) {
-        if (!mig->step_rejected) kw_migration_record_stall(mig, false, "a primary did not respond as expected");
+        const char *reason = mig->step_halted ? KW_MIGRATION_QUORUM_REASON : "a primary did not respond as expected";
+        if (!mig->step_rejected) kw_migration_record_stall(mig, false, reason);
         kw_migration_reset_progress(mig);
         kw_migration_step_done(mig, RETRY_MS);
     }
@@ -303,14 +283,21 @@ static void on_command_reply(void *ctx, const redisReply *reply) {
 
 static void send_on(struct kw_control_link *link, struct kw_migration_peer *peer, struct kw_node_command *call,
                     kw_migration_reply_fn *fn) {
+    struct kw_migration *mig = peer->migration;
+    if (mig->step_halted) {
+        kw_node_command_deinit(call);
+        return;
+    }
     struct sent_command *sent = kw_calloc(1, sizeof(*sent));
     *sent = (struct sent_command){peer, fn};
-    if (kw_node_command_send(call, link, on_command_reply, sent) == 0) {
-        expect_reply(peer->migration);
-    } else {
-        kw_free(sent);
-        peer->migration->step_ok = false;
+    int err = kw_node_command_send(call, kw_migration_authority(mig), link, on_command_reply, sent);
+    if (err == 0) {
+        expect_reply(mig);
+        return;
     }
+    kw_free(sent);
+    mig->step_ok = false;
+    mig->step_halted = err == KW_ENOTLEADER;
 }
 
 void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
@@ -372,7 +359,8 @@ struct kw_node_command kw_migration_script(struct kw_migration *mig, struct kw_m
     kw_str_append_text(&text, script);
     kw_node_command_arg(&call, text.data, text.len);
     kw_str_deinit(&text);
-    kw_node_command_words(&call, "0 %lld", kw_deadline_us(node, mig->expire_ms + extra_ms));
+    kw_node_command_words(&call, "0 %lld",
+                          kw_deadline_us(kw_migration_authority(mig), node, mig->expire_ms + extra_ms));
     return call;
 }
 
@@ -415,15 +403,8 @@ bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_m
     return !mig->task.closing && peer->link && kw_migration_probe(mig, peer);
 }
 
-/* Guards a command that has no deadline. After a pause of this process, another leader may have continued. */
-static bool is_prompt(struct kw_migration *mig) {
-    bool prompt = kw_clock_us() - mig->step_started_us < mig->expire_ms * 1000ULL;
-    if (!prompt) extend_expiry(mig);
-    return prompt;
-}
-
 static void unmark(struct kw_migration *mig, const redisReply *slots) {
-    for (size_t i = 0; is_prompt(mig) && i < slots->elements; i++)
+    for (size_t i = 0; i < slots->elements; i++)
         kw_migration_command(mig, &mig->from, kw_migration_check_reply, "CLUSTER SETSLOT %u STABLE",
                              (unsigned)slots->element[i]->integer);
 }
@@ -526,7 +507,7 @@ static void query_members(struct kw_migration *mig, struct kw_migration_peer *pe
     const char *argv[] = {"INFO", "replication"};
     for (unsigned i = 0; i < map->node_count; i++) {
         if (!is_replica_of(map, i, peer) || map->nodes[i].sync == KW_SYNC_OUT) continue;
-        if (kw_failover_command(mig->options.failover, map->nodes[i].id, on_member_offset, peer, 2, argv))
+        if (kw_failover_read(mig->options.failover, map->nodes[i].id, on_member_offset, peer, 2, argv))
             mig->confirmed = false;
         else
             expect_reply(mig);
@@ -604,6 +585,13 @@ static void clear(struct kw_migration *mig) {
 
 /* ---- transferring ownership */
 
+/* A target that was frozen during this step may have been replaced, and must not outbid its successor. */
+static bool is_prompt(struct kw_migration *mig) {
+    bool prompt = kw_clock_us() - mig->step_started_us < mig->expire_ms * 1000ULL;
+    if (!prompt) extend_expiry(mig);
+    return prompt;
+}
+
 static bool on_ping(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && mig->to.link && is_prompt(mig);
     if (ok) kw_migration_set_slots(mig, &mig->to, &mig->op.window, "NODE", mig->to.id);
@@ -619,8 +607,7 @@ static bool on_taken(struct kw_migration *mig, const redisReply *reply) {
     return kw_migration_check_reply(mig, reply);
 }
 
-/* This raises the target's epoch, so it needs a deadline (deadline.h). On Valkey, a prompt PING reply has to suffice.
- */
+/* This raises the target's epoch, so it needs a deadline. On Valkey, a prompt PING reply has to suffice. */
 void kw_migration_claim_slots(struct kw_migration *mig) {
     if (kw_migration_is_valkey(mig, &mig->to)) {
         kw_migration_command(mig, &mig->to, on_ping, "PING");
@@ -668,7 +655,7 @@ static void settle(struct kw_migration *mig) {
     for (unsigned i = 0; i < map->node_count; i++) {
         int primary = map->nodes[i].primary_index;
         if (map->nodes[i].primary || (primary != source && primary != target)) continue;
-        int err = kw_failover_command(mig->options.failover, map->nodes[i].id, on_replica_view, mig, 2, argv);
+        int err = kw_failover_read(mig->options.failover, map->nodes[i].id, on_replica_view, mig, 2, argv);
         if (!err) expect_reply(mig);
     }
 }
@@ -677,10 +664,9 @@ static void settle(struct kw_migration *mig) {
 
 void kw_migration_run_step(struct kw_migration *mig) {
     KW_ASSERT(mig->busy && mig->waiting == 0);
-    if (may_have_successor(mig)) mig->step.action = KW_MIGRATION_WAIT; /* only checks the leadership */
     mig->step_ok = mig->confirmed = true;
     if (mig->step.action != KW_MIGRATION_CONFIRM) mig->from.offset = mig->to.offset = 0;
-    mig->step_rejected = false;
+    mig->step_rejected = mig->step_halted = false;
     mig->waiting = 1; /* until all commands are sent */
     mig->task.refs++;
     kw_control_link_cork(mig->from.link, true);

@@ -17,11 +17,13 @@
 #include "cluster/discovery/discovery.h"
 #include "cluster/topology/seeds.h"
 #include "meta/history/state/history.h"
+#include "meta/leader/authority.h"
 #include "raft/node.h"
 
 struct kw_observer {
     uv_loop_t *loop;
     struct kw_raft_node *raft_node;          /* borrowed */
+    const struct kw_authority *authority;    /* borrowed */
     struct kw_discovery *discovery;          /* owned; NULL if not observing */
     const struct kw_meta_settings *settings; /* borrowed */
     bool submitting;
@@ -177,6 +179,12 @@ static void on_topology(void *ctx, struct kw_topology *topo) {
     reconcile(observer);
 }
 
+/* A former leader could introduce a node that its successor has removed from the cluster. */
+static void send_meet(void *ctx, struct kw_control_link *link, int argc, const char **argv) {
+    const struct kw_observer *observer = ctx;
+    (void)kw_authority_send(observer->authority, (struct kw_node_route){.link = link}, NULL, NULL, argc, argv, NULL);
+}
+
 /* Appends the addresses of the primaries, or of the replicas, up to the limit for seeds. */
 static void add_seeds(struct kw_str *seeds, const struct kw_map *map, bool primaries, unsigned *count) {
     for (unsigned i = 0; i < map->node_count && *count < KW_SEEDS_MAX; i++) {
@@ -196,6 +204,7 @@ static void start(struct kw_observer *observer, struct kw_map *map) {
     struct kw_discovery_options options = {
         .seeds = seeds.data ? seeds.data : "",
         .names = observer->settings->cluster_nodes[0] ? observer->settings->cluster_nodes : NULL,
+        .send_meet = send_meet,
         .user = observer->settings->cluster_username,
         .password = observer->settings->cluster_password,
         .auth_impact = "Automatic failover is unavailable for its shard.",
@@ -267,9 +276,10 @@ void kw_observer_update(struct kw_observer *observer, bool leader) {
 /* ---- lifecycle */
 
 struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node,
-                                    const struct kw_meta_settings *settings) {
+                                    const struct kw_authority *authority, const struct kw_meta_settings *settings) {
     struct kw_observer *observer = kw_calloc(1, sizeof(*observer));
-    *observer = (struct kw_observer){.loop = loop, .raft_node = raft_node, .settings = settings, .refs = 1};
+    *observer = (struct kw_observer){
+        .loop = loop, .raft_node = raft_node, .authority = authority, .settings = settings, .refs = 1};
     return observer;
 }
 

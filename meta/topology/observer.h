@@ -14,12 +14,13 @@
 #include "meta/settings/settings.h"
 #include "meta/state/slot_map.h"
 
+struct kw_authority;
 struct kw_observer;
 struct kw_raft_node;
 
-/* `raft_node` and `settings` are borrowed. */
+/* The arguments are borrowed until it is closed. */
 struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node,
-                                    const struct kw_meta_settings *settings);
+                                    const struct kw_authority *authority, const struct kw_meta_settings *settings);
 
 /* Starts, stops or re-evaluates. Call this after entries were applied or the role changed. */
 void kw_observer_update(struct kw_observer *observer, bool leader);

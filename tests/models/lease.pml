@@ -6,6 +6,8 @@
  * messages. Times are the numbers of ticks that remain, which keeps the state finite. The model ends with the first
  * promotion, and has no writes. The failover simulator covers those.
  *
+ * A TAKEOVER starts to expire at its quorum read (meta/leader/confirmation.h), so a pause of the leader only delays it.
+ *
  * Each of these switches removes one rule, and must yield a counterexample:
  *
  *   NO_SERIAL    the primary accepts a grant with an old serial

@@ -17,6 +17,11 @@ SETTINGS = re.compile(r"kw_\w*settings")
 # Only these files may read a clock that starts when the host boots. api.h only declares the server's function.
 CLOCK_FILES = ("base/clock.c", "module/server/clock.h", "module/server/api.h")
 RAW_CLOCK = re.compile(r"\b(?:CLOCK_MONOTONIC\w*|CLOCK_BOOTTIME|uv_now|uv_hrtime|uv_clock_gettime|MonotonicMicroseconds)\b")
+# A paused leader must not change a node, so the service sends only through meta/leader/authority.c. The other two files
+# send to metadata nodes. The service also runs address_changes.c.
+SENDING_FILES = ("meta/leader/authority.c", "meta/failover/vote_sender.c", "meta/status/proxy_reports.c")
+SERVICE = ("meta/", "cluster/discovery/address_changes.c")
+RAW_SEND = re.compile(r"\b(?:kw_control_link_command|kw_prober_command|kw_discovery_command|kw_round_send)\b")
 
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'""", re.S)
 ATTRIBUTE = re.compile(r"(?:__attribute__\(\(.*?\)\)|KW_PRINTF\(.*?\)) ?")  # these look like function names
@@ -86,6 +91,9 @@ def main():
     for path, code in sources.items():
         if path not in CLOCK_FILES and (clock := RAW_CLOCK.search(code)):
             print(f"{path} uses {clock[0]}, which is near 0 after a boot. Use base/clock.h or module/server/clock.h.")
+            failed = True
+        if path.startswith(SERVICE) and path not in SENDING_FILES and (send := RAW_SEND.search(code)):
+            print(f"{path} uses {send[0]}, which also works on a former leader. Use kw_authority_send() or kw_node_query().")
             failed = True
     assertions, total = sum(code.count("KW_ASSERT(") for code in sources.values()), sum(lines.values())
     too_few = assertions * 1000 < MIN_ASSERTIONS_PER_1000_LINES * total

@@ -44,6 +44,11 @@ uint64_t __wrap_kw_clock_ms(void) {
     return sim.now_ms;
 }
 
+uint64_t __wrap_kw_clock_with_suspend_ms(void);
+uint64_t __wrap_kw_clock_with_suspend_ms(void) {
+    return sim.now_ms;
+}
+
 uint64_t __wrap_kw_clock_wall_us(void);
 uint64_t __wrap_kw_clock_wall_us(void) {
     return sim.now_ms * 1000;

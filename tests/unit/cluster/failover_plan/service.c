@@ -764,7 +764,7 @@ static uint64_t starts;
 
 static event_fn fire;
 
-enum { TIMERS = 2 };
+enum { TIMERS = 3 };
 static uv_timer_t *timers[METAS][TIMERS];
 
 static int meta_of(const uv_timer_t *timer) {
@@ -772,15 +772,17 @@ static int meta_of(const uv_timer_t *timer) {
 }
 
 static int slot_of(const uv_timer_t *timer) {
-    return timers[meta_of(timer)][0] == timer ? 0 : 1;
+    int slot = 0;
+    while (slot < TIMERS && timers[meta_of(timer)][slot] && timers[meta_of(timer)][slot] != timer) slot++;
+    KW_ASSERT(slot < TIMERS);
+    return slot;
 }
 
 int __wrap_uv_timer_init(uv_loop_t *loop, uv_timer_t *timer);
 int __wrap_uv_timer_init(uv_loop_t *loop, uv_timer_t *timer) {
-    int meta = ((struct kw_raft_node *)(void *)loop)->nth;
     timer->loop = loop;
     timer->start_id = 0;
-    timers[meta][timers[meta][0] ? 1 : 0] = timer;
+    timers[meta_of(timer)][slot_of(timer)] = timer;
     return 0;
 }
 
@@ -796,7 +798,7 @@ int __wrap_uv_timer_start(uv_timer_t *timer, uv_timer_cb cb, uint64_t in_ms, uin
 
 static void fire(int meta, int slot, uint64_t start) {
     uv_timer_t *timer = timers[meta][slot];
-    if (timer->start_id != start) return;
+    if (!timer || timer->start_id != start) return;
     timer->start_id = 0;
     if (timer->repeat) __wrap_uv_timer_start(timer, timer->timer_cb, timer->repeat, timer->repeat);
     timer->timer_cb(timer);
@@ -912,6 +914,7 @@ static void meta_start(int nth) {
     static const struct kw_meta_settings settings = {.secret = (char *)"",
                                                      .failover = true,
                                                      .primary_lease = true,
+                                                     .election_timeout_ms = 300,
                                                      .down_after_ms = DOWN_AFTER_MS,
                                                      .busy_timeout_ms = BUSY_TIMEOUT_MS,
                                                      .failover_max_loss_s = 2};
@@ -921,7 +924,7 @@ static void meta_start(int nth) {
     raft_node->vote = vote;
     raft_node->nth = nth;
     raft_node->state = kw_meta_state_new();
-    timers[nth][0] = NULL;
+    memset((void *)timers[nth], 0, sizeof(timers[nth]));
     apply(raft_node, NULL);
     struct kw_failover_options options = {.raft_node = raft_node,
                                           .settings = &settings,
