@@ -111,7 +111,6 @@ static void tick(struct kw_import_job *job) {
         if (kw_import_read_offset(&job->sources[i])) kw_import_refresh_databases(&job->sources[i]);
     }
     (void)kw_import_check_history(job);
-    kw_import_renew_queues(job);
     kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_PERIODIC);
 }
 

@@ -393,8 +393,6 @@ long long kw_import_source_bytes(struct kw_import_job *job);
 unsigned kw_import_find_queues(struct kw_import_job *job, const struct kw_import_queue **queues);
 /* Does the same unless all keys have been copied, and creates the queues' key families. */
 void kw_import_learn_queues(struct kw_import_job *job);
-/* Keeps those families while the copy runs. Keyway drops one that stays empty and idle. */
-void kw_import_renew_queues(struct kw_import_job *job);
 
 /* ---- Connections (connections.c) */
 

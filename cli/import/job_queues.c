@@ -13,14 +13,13 @@
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
-enum { QUEUES_MAX = 256, GROUP_FROM = 33, SCAN_KEYS = 1000, PAUSE_MAX_MS = 1000, RENEW_MS = 15000 };
+enum { QUEUES_MAX = 256, GROUP_FROM = 33, SCAN_KEYS = 1000, PAUSE_MAX_MS = 1000 };
 enum { TINY_BYTES = 1024 * 1024 }; /* such a queue always fits */
 enum { FULL_PERCENT = 70 };        /* of maxmemory; above it, Keyway undoes a family */
 
 static struct {
     struct kw_import_queue list[QUEUES_MAX];
     unsigned count;
-    uint64_t learned_ms;
 } found;
 
 /* ---- Searching */
@@ -176,7 +175,6 @@ static void learn(struct kw_import_job *job, struct kw_str *why) {
         for (unsigned i = 0; i < job->count; i++) kw_import_feed_acknowledge(&job->sources[i]);
     }
     found.count = kept;
-    found.learned_ms = kw_clock_ms();
 }
 
 void kw_import_learn_queues(struct kw_import_job *job) {
@@ -188,11 +186,5 @@ void kw_import_learn_queues(struct kw_import_job *job) {
     if (count > 0 && is_copying(job))
         kw_report_progress("Key families for job queues: %u of %u created.%s", found.count, count,
                            why.len > 0 ? why.data : "");
-    kw_str_deinit(&why);
-}
-
-void kw_import_renew_queues(struct kw_import_job *job) {
-    struct kw_str why = {0};
-    if (is_copying(job) && kw_clock_ms() - found.learned_ms >= RENEW_MS) learn(job, &why);
     kw_str_deinit(&why);
 }

@@ -124,6 +124,36 @@ struct kw_queue_state *kw_learner_queue(struct kw_learner *learner, const char *
     return oldest;
 }
 
+/*
+ * A family that was used in the last minute stays. Otherwise, more busy queues than there is room for would evict each
+ * other in turn, and each change scans all keys. So does one whose eviction has failed, until the next attempt is due.
+ */
+static bool is_evictable(const struct kw_learner *learner, const struct kw_families *families,
+                         const struct kw_queue_state *state) {
+    if (last_seen_ms(state) + HISTORY_MS > learner->now_ms || state->refusal.until_ms > learner->now_ms) return false;
+    int index = kw_families_index(families, kw_arg_of(state->queue.prefix));
+    return index >= 0 && kw_families_learned(families, (size_t)index);
+}
+
+static int by_last_use(const void *a, const void *b) {
+    uint64_t one_ms = last_seen_ms(*(const struct kw_queue_state *const *)a);
+    uint64_t other_ms = last_seen_ms(*(const struct kw_queue_state *const *)b);
+    return (one_ms > other_ms) - (one_ms < other_ms);
+}
+
+size_t kw_learner_find_evictable(const struct kw_learner *learner, const struct kw_families *families,
+                                 struct kw_queue *out, size_t max) {
+    const struct kw_queue_state *found[KW_LEARNER_QUEUES];
+    size_t count = 0;
+    for (const struct kw_queue_state *state = learner->queues; state < learner->queues + KW_LEARNER_QUEUES; state++) {
+        if (is_evictable(learner, families, state)) found[count++] = state;
+    }
+    qsort((void *)found, count, sizeof(struct kw_queue_state *), by_last_use);
+    if (count > max) count = max;
+    for (size_t i = 0; i < count; i++) out[i] = found[i]->queue;
+    return count;
+}
+
 static struct kw_queue_state *note_sample(struct kw_learner *learner, const struct kw_queue *queue) {
     struct kw_queue_state *state = kw_learner_queue(learner, queue->prefix);
     if (!state->last_ms || learner->now_ms - state->last_ms > QUEUE_MEMORY_MS) state->first_ms = learner->now_ms;

@@ -70,7 +70,7 @@ struct kw_queue_state {
         uint64_t delay_ms, until_ms;
         long long keys; /* in the cluster; it also ends when many of them are gone */
     } refusal;
-    uint64_t used_ms, rest_ms; /* the last use or check of its family, and the time until the next check */
+    uint64_t used_ms; /* the last use of its family, or the last attempt to change it */
 };
 
 struct kw_learner;
@@ -86,6 +86,12 @@ void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, c
 struct kw_queue_state *kw_learner_queues(struct kw_learner *learner);
 /* Returns the entry with this prefix, which it adds if necessary. */
 struct kw_queue_state *kw_learner_queue(struct kw_learner *learner, const char *prefix);
+/*
+ * Copies up to `max` queues whose learned families may be evicted to `out`, and returns their number. The least
+ * recently used comes first. The time is that of the last update.
+ */
+size_t kw_learner_find_evictable(const struct kw_learner *learner, const struct kw_families *families,
+                                 struct kw_queue *out, size_t max);
 /* Returns MOVE if the policy allows a family for the queue. Otherwise, also fills in the row's reason. */
 enum kw_verdict kw_learner_check(const struct kw_learner_policy *policy, const struct kw_queue *queue,
                                  struct kw_prefix_row *row);

@@ -1,6 +1,7 @@
 /*
  * The leader passes the proxies' samples to a learner (cluster/family_learning/learner.h), and makes one change at a
- * time: it undoes a family that is filling its shard, creates those that the learner proposes, or drops unused ones.
+ * time: it undoes a family that is filling its shard, evicts those beyond the limit, or creates those that the learner
+ * proposes.
  * All state is in the leader's memory. A new leader starts over, which takes a few seconds.
  */
 #include "meta/families/learning.h"
@@ -89,11 +90,12 @@ static void start_learning(struct kw_learning_job *job, uint64_t max_pause_ms) {
                                               .max_memory_percent = kw_learning_memory_limit_percent(job->api)});
 }
 
-static bool learn_next(struct kw_api *api) {
+static void learn_next(struct kw_api *api) {
     const struct kw_families *families = kw_api_families(api);
     struct kw_queue_state *queues = kw_learner_queues(kw_learning_learner(api));
     struct kw_learning_job *job = kw_learning_job_new(api, NULL);
-    size_t limit = (size_t)KW_LEARNING_BATCH_MAX >> kw_learning_state(api)->halvings;
+    size_t limit = (size_t)KW_LEARNING_BATCH_MAX >> kw_learning_state(api)->halvings, room = kw_learning_room(api);
+    if (limit > room) limit = room;
     for (const struct kw_queue_state *queue = queues; queue < queues + KW_LEARNER_QUEUES && job->count < limit;
          queue++) {
         if (!queue->is_due || (queue->refusal.verdict > KW_VERDICT_MOVE && job->count)) continue;
@@ -105,10 +107,9 @@ static bool learn_next(struct kw_api *api) {
     }
     if (job->count == 0) {
         kw_learning_job_free(job);
-        return false;
+        return;
     }
     start_learning(job, KW_LEARNING_PAUSE_MS);
-    return true;
 }
 
 /* ---- Hooks */
@@ -117,8 +118,7 @@ static void on_tick(struct kw_api *api) {
     struct kw_learning_state *state = kw_learning_state(api);
     if (!api->leading || (!state->learner && kw_families_count(kw_api_families(api)) == 0)) return;
     update(api);
-    if (state->jobs == 0 && !kw_learning_undo_next(api) && !learn_next(api) && kw_learning_is_automatic(api))
-        kw_learning_drop_next(api);
+    if (state->jobs == 0 && !kw_learning_undo_next(api) && !kw_learning_evict_next(api)) learn_next(api);
 }
 
 static void forget_samples(struct kw_api *api) {

@@ -10,7 +10,7 @@ void kw_learning_handle_del(struct kw_api_call *call);
 /* Gives the learned families of a slot one on another shard. Migrating the slot would pause their scripts for longer.
  */
 void kw_learning_handle_relocate(struct kw_api_call *call);
-/* Records that clients have used the family with this name, so that it is not dropped. */
+/* Records that clients have used the family with this name, so that it is evicted last. */
 void kw_learning_note_use(struct kw_api *api, struct kw_arg name);
 /* Returns true if a queue that is in use will not get a family soon. */
 bool kw_learning_has_given_up(const struct kw_api *api);

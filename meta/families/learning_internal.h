@@ -76,10 +76,12 @@ void kw_learning_set_family(struct kw_families **families, const struct kw_famil
                             const char *pattern, const struct kw_learned *learned);
 void kw_learning_job_describe(const struct kw_learning_job *job, const char *verb, struct kw_str *out);
 
-/* ---- drop_unused.c */
+/* ---- eviction.c */
 
-/* Starts a job if any family is unused. */
-void kw_learning_drop_next(struct kw_api *api);
+/* Returns how many more families may be learned. That includes the places of those that can be evicted afterward. */
+size_t kw_learning_room(struct kw_api *api);
+/* Returns true if it has started a job, because there are more than KW_LEARNED_MAX families. */
+bool kw_learning_evict_next(struct kw_api *api);
 
 /* ---- undo.c */
 

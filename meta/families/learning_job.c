@@ -1,4 +1,4 @@
-/* The changes that learn, drop or undo families: their batches, descriptions and outcomes, and the delay after a
+/* The changes that learn, evict or undo families: their batches, descriptions and outcomes, and the delay after a
  * failure. */
 #include <stdio.h>
 
@@ -62,7 +62,6 @@ void kw_learning_job_end(void *ctx, const struct kw_family_outcome *outcome) {
     for (size_t i = 0; i < job->count && is_final && job->api->leading; i++) {
         struct kw_queue_state *queue = kw_learner_queue(kw_learning_learner(job->api), job->queues[i].prefix);
         queue->used_ms = kw_clock_loop_ms(job->api->loop);
-        queue->rest_ms = 0;
         if (!outcome->error)
             queue->refusal = (struct kw_refusal){0};
         else if (!job->pending)

@@ -52,8 +52,8 @@ struct kw_learner_policy kw_learning_policy(struct kw_api *api) {
         policy.obstacle = "Moving keys requires an attached cluster.";
     else if (!kw_learning_is_automatic(api))
         policy.obstacle = "One slot would make this queue faster, but 'family-learning' is not set to auto.";
-    else if (kw_families_count(policy.families) >= KW_LEARNED_MAX)
-        policy.obstacle = "There are too many families to learn more.";
+    else if (kw_learning_room(api) == 0)
+        policy.obstacle = "There are too many families to learn more, and none is idle.";
     for (unsigned node = 0; node < kw_api_slot_map(api)->node_count; node++) {
         const struct kw_node_info *info = kw_learning_primary_info(api, node);
         policy.keys += info ? info->keys : 0;

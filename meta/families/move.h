@@ -46,7 +46,6 @@ struct kw_family_request {
      * replaces a key or makes one inaccessible.
      */
     uint64_t max_pause_ms;
-    uint64_t max_keys;           /* that move; 0 for any number */
     uint64_t min_shard_bytes;    /* that at least one shard must give up */
     unsigned max_memory_percent; /* of the maxmemory of a shard that gains keys; 0 for the default */
 };

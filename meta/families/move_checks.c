@@ -92,8 +92,6 @@ static bool check_purpose(struct kw_family_mover *mover, const struct kw_family_
     bool is_enough = !found->is_done || mover->phase != KW_NODES_SCANNING;
     for (unsigned i = 0; i < mover->round.count; i++)
         is_enough |= mover->round.shards[i].progress.bytes >= request->min_shard_bytes;
-    if (request->max_keys && found->keys > request->max_keys)
-        return kw_mover_reject(mover, KW_FAMILY_FAILED, "the family still has keys");
     return is_enough ||
            kw_mover_reject(mover, KW_FAMILY_FAILED, "they are too small to be the reason why a shard is filling up");
 }

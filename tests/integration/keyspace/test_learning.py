@@ -306,25 +306,23 @@ class FillingShard(QueueTest):
         self.assertGreaterEqual(self.families(), set(queues[:5]))
 
 
-@pytest.mark.core
-@pytest.mark.once
-@pytest.mark.long
-class Unused(QueueTest):
-    def test_families_of_short_lived_queues_are_dropped(self):
-        queues = ["tenant:t%d" % n for n in range(20)]
-        wait_until(lambda: all(self.c.ok(*add_job(queue)) for queue in queues) and self.families() >= set(queues), LEARN_S)
-        self.fill("tenant:t7:old-%d", 0, 500)
-        self.c.ok("DEL", *(name for queue in queues if queue != "tenant:t7" for name in self.c.ok("KEYS", queue + ":*")))
-        self.repeat(lambda n: [("LLEN", "tenant:t3:wait")], 1)
-        wait_until(lambda: self.families() == {"tenant:t3", "tenant:t7"}, 60 + LEARN_S, "the empty families to be dropped")
-        self.assertEqual(len(self.meta.leader().keyway("GET", "families", "of-all-proxies").splitlines()), 3)
+class Eviction(QueueTest):
+    def test_idle_families_stay_until_their_room_is_needed(self):
+        queues = ["tenant:t%d" % n for n in range(200)]
+        busy, oldest, second_oldest = queues[:3]
+        self.fill(oldest + ":%d", 0, 500)
+        self.repeat(lambda n: [("LLEN", busy + ":wait")], 1)
+        for queue in queues:
+            self.learn(queue)
 
-        # A quiet queue is learned again.
-        self.c.ok(*add_job("tenant:t0"))
-        self.wait_states({"tenant:t0:*": "observing"})
-        wait_until(lambda: self.advice()["tenant:t0:*"]["per_second"] == 0, LEARN_S)
-        self.c.ok(*add_job("tenant:t0"))
-        self.wait_learned("tenant:t0")
+        # No family is evicted until it has been idle for a minute.
+        expected = set(queues)
+        for new, evicted in (("tenant:first", oldest), ("tenant:second", second_oldest)):
+            self.jobs(new)
+            expected ^= {new, evicted}
+            wait_until(lambda: self.families() == expected, 60 + LEARN_S, "%s to replace %s" % (new, evicted))
+        self.assertEqual(self.c.ok("EXISTS", *("%s:%d" % (oldest, n) for n in range(500))), 500)
+        self.assertEqual(len(self.meta.leader().keyway("GET", "families", "of-all-proxies").splitlines()), 201)
         self.finish()
 
 

@@ -8,7 +8,6 @@ import random
 import signal
 import subprocess
 import threading
-import time
 
 import pytest
 
@@ -294,20 +293,6 @@ class Import(TransferTest):
         self.assertEqual(self.families(), [])
         self.finish(self.start("import", "--no-follow", "--db", 2, "--into", 0))
         self.assertEqual(self.families(), ["shop:orders"])
-
-    @pytest.mark.slow
-    def test_lost_family_is_learned_again(self):
-        self.write(self.QUEUES[:1])
-        self.fill(self.other, 20000, "other")
-        process = self.start("import", "--share", 3)
-        wait_until(lambda: "1 of 1 created" in process.output(), 60, "the family")
-        process.send_signal(signal.SIGSTOP)
-        due = time.monotonic() + 15
-        self.change(*FORGET)
-        self.change("RELEASE", "bull:mail")
-        wait_until(lambda: time.monotonic() > due, 30, "the renewal to be due")
-        process.send_signal(signal.SIGCONT)
-        wait_until(self.families, 30, "the family to return")
 
     def test_only_the_writes_of_clients_prevent_resuming(self):
         def probes():

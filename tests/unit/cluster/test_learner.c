@@ -426,6 +426,32 @@ static void test_prefixes(void **state KW_UNUSED) {
     }
 }
 
+static void assert_evictable(size_t max, const char *expected) {
+    struct kw_queue queues[8];
+    char names[64] = "";
+    size_t count = kw_learner_find_evictable(learner, families, queues, max);
+    for (size_t i = 0; i < count; i++)
+        snprintf(names + strlen(names), sizeof(names) - strlen(names), "%.8s ", queues[i].prefix);
+    assert_string_equal(names, expected);
+}
+
+static void test_the_least_recently_used_families_are_evicted(void **state KW_UNUSED) {
+    set_families("own {own}:*\na {a}:* shapes :* hash-tag AAAA\nb {b}:* shapes :* hash-tag AAAA\n"
+                 "c {c}:* shapes :* hash-tag AAAA");
+    run(rq, 20, 10); /* a queue without a family */
+    kw_learner_queue(learner, "c")->used_ms = now_ms;
+    kw_learner_queue(learner, "a")->used_ms = now_ms + 1000;
+    run(rq, 0, 50);
+    assert_evictable(8, "");
+    run(rq, 0, 1);
+    assert_evictable(8, "b ");
+    run(rq, 0, 20);
+    assert_evictable(8, "b c a ");
+    assert_evictable(2, "b c ");
+    kw_learner_queue(learner, "b")->refusal.until_ms = now_ms + 1;
+    assert_evictable(2, "c a ");
+}
+
 static void test_any_report_is_safe(void **state KW_UNUSED) {
     for (int i = 0; i < 20000; i++) {
         unsigned char bytes[sizeof(struct kw_sample)];
@@ -452,6 +478,7 @@ int main(void) {
         cmocka_unit_test_setup(test_guards, start_over),
         cmocka_unit_test_setup(test_existing_families, start_over),
         cmocka_unit_test_setup(test_prefixes, start_over),
+        cmocka_unit_test_setup(test_the_least_recently_used_families_are_evicted, start_over),
         cmocka_unit_test_setup(test_any_report_is_safe, start_over),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
