@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/config/config.h"
+#include "cluster/nodes/link_faults.h"
 #include "meta/server.h"
 #include "meta/settings/settings.h"
 #include "meta/state/format_level.h"
@@ -90,6 +91,7 @@ static int run(struct kw_config *cfg, struct kw_meta_settings *settings, int arg
         fprintf(stderr, "keyway-meta: Cannot open log file %s: %s.\n", settings->daemon.logfile, strerror(errno));
         return KW_META_EXIT_CONFIG;
     }
+    kw_link_faults_enable(getenv("KEYWAY_TEST_LINK_FAULTS"));
     return kw_meta_server_run(cfg, settings);
 }
 

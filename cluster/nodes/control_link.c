@@ -31,6 +31,7 @@
 #include "base/secret.h"
 #include "base/sm.h"
 #include "base/str.h"
+#include "cluster/nodes/link_faults.h"
 #include "cluster/redis_reply.h"
 
 enum {
@@ -65,6 +66,7 @@ struct conn {
     struct kw_stream stream;
     struct kw_control_link *link; /* NULL when the link has abandoned it */
     redisReader *reader;          /* owned */
+    struct kw_link_fault *fault;  /* NULL except in tests */
     redisReplyObjectFunctions functions;
     size_t unparsed; /* bytes read since the end of the last reply */
     char buffer[READ_SIZE];
@@ -131,7 +133,15 @@ static void disconnect(struct kw_control_link *link) {
     link->conn = NULL;
     conn->link = NULL;
     kw_str_clear(&link->cork_buffer);
-    kw_stream_close(&conn->stream);
+    if (conn->fault) {
+        kw_link_fault_close(conn->fault);
+    } else {
+        kw_stream_close(&conn->stream);
+    }
+}
+
+static int conn_write(struct conn *conn, const char *bytes, size_t len) {
+    return conn->fault ? kw_link_fault_write(conn->fault, bytes, len) : kw_stream_write(&conn->stream, bytes, len);
 }
 
 /* hiredis allocates as many elements as an array header declares, so the count must be bounded. */
@@ -248,7 +258,7 @@ static int send_command(struct kw_control_link *link, kw_control_link_reply_fn *
     if (link->corked) {
         kw_str_append(&link->cork_buffer, bytes, (size_t)len);
     } else {
-        err = kw_stream_write(&link->conn->stream, bytes, (size_t)len);
+        err = conn_write(link->conn, bytes, (size_t)len);
     }
     free(bytes);
     if (err != 0) return KW_EUNREACHABLE;
@@ -282,7 +292,7 @@ static void read_replies(struct conn *conn) {
         freeReplyObject(reply);
     }
     if (!conn->link) return;
-    if (needs_wake) (void)kw_stream_write(&conn->stream, KW_RESP_WAKE, strlen(KW_RESP_WAKE));
+    if (needs_wake) (void)conn_write(conn, KW_RESP_WAKE, strlen(KW_RESP_WAKE));
     if (conn->unparsed > conn->link->opts.reply_max) {
         link_fail(conn->link, KW_ELIMIT, "reply larger than %zu bytes", conn->link->opts.reply_max);
     } else {
@@ -292,6 +302,7 @@ static void read_replies(struct conn *conn) {
 
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_control_link *link = KW_CONTAINER_OF(stream, struct conn, stream)->link;
+    if (!link) return; /* an injected fault has kept the stream open */
     if (kw_stream_tls_rejected(stream)) link->peer_replied = true;
     if (err == UV_EOF) {
         link_fail(link, KW_ELINKLOST, "closed by the node%s%s", link->auth_error[0] ? ": " : "", link->auth_error);
@@ -464,6 +475,8 @@ struct kw_control_link *kw_control_link_new(uv_loop_t *loop, const struct kw_con
 int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_fn *fn, void *ctx, int argc,
                             const char **argv, const size_t *argv_len) {
     if (link->state != UP) return KW_EUNREACHABLE;
+    if (kw_link_faults_path)
+        kw_link_faults_inject(&link->conn->fault, &link->conn->stream, link->opts.moves_keys, argc, argv, argv_len);
     const struct kw_control_link_auth *auth = link->opts.auth;
     int rc = auth && auth->generation != link->auth_generation ? authenticate(link) : 0;
     return rc != 0 ? rc : send_command(link, fn, ctx, argc, argv, argv_len);
@@ -476,7 +489,7 @@ void kw_control_link_cork(struct kw_control_link *link, bool on) {
     if (is_gate_closed(link)) {
         (void)shutdown(kw_stream_fd(&link->conn->stream), SHUT_RDWR);
     } else {
-        (void)kw_stream_write(&link->conn->stream, link->cork_buffer.data, link->cork_buffer.len);
+        (void)conn_write(link->conn, link->cork_buffer.data, link->cork_buffer.len);
     }
     kw_str_clear(&link->cork_buffer);
     if (has_gated_output(link)) arm_deadline(link);

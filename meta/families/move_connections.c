@@ -60,6 +60,7 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
                                                   .port = map->nodes[i].port,
                                                   .auth = kw_failover_auth(round->failover),
                                                   .command_timeout_ms = COMMAND_TIMEOUT_MS,
+                                                  .moves_keys = true,
                                                   .on_up = on_up,
                                                   .ctx = shard};
         shard->round = round;

@@ -41,6 +41,7 @@ static struct kw_control_link *new_link(struct kw_migration *mig, const struct k
         .port = node->port,
         .auth = mig->options.auth,
         .command_timeout_ms = COMMAND_TIMEOUT_MS,
+        .moves_keys = true,
         .reply_max = REPLY_MAX,
         .on_up = is_lane ? NULL : on_up,
         .ctx = mig,
@@ -99,8 +100,7 @@ void kw_migration_reset_progress(struct kw_migration *mig) {
     mig->sending.small = (struct kw_slot_set){0};
 }
 
-/* tests/chaos/steps.py has its breakpoint here. */
-__attribute__((noinline, used)) void kw_migration_step_done(struct kw_migration *mig, unsigned pause_ms) {
+void kw_migration_step_done(struct kw_migration *mig, unsigned pause_ms) {
     KW_ASSERT(mig->busy);
     mig->busy = false;
     kw_task_schedule(&mig->task, pause_ms);

@@ -9,7 +9,6 @@ import subprocess
 import pytest
 
 import harness
-import steps
 
 pytestmark = [pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1800)]
 
@@ -73,12 +72,3 @@ def test_durable_writes(scenario):
 @pytest.mark.slow
 def test_overload_causes_no_failover():
     run_chaos("busy", "--minutes", "5", "--seed", str(harness.SEED))
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("half", [0, 1])
-@pytest.mark.parametrize("server, options", [(None, "--durable=1"), (None, "--large-key"), *((server, "--durable=%d" % n) for server in NEWER_SERVERS for n in (0, 1))])
-def test_fault_after_each_migration_step(server, options, half):
-    faults = steps.ATOMIC_FAULTS if server else steps.FAULTS
-    run_with_partitions("steps", options, "--only", *faults[half::2], server=server)

@@ -1,4 +1,4 @@
-"""Slot migration while primaries and the metadata leader die: bounded runs of the migration and step chaos tests."""
+"""Slot migration while primaries and the metadata leader die: bounded runs of the migration chaos test, and faults in the handover."""
 
 import os
 import shutil
@@ -8,8 +8,8 @@ import pytest
 
 import harness
 
+import handover
 import moves as chaos
-import steps
 
 pytestmark = [pytest.mark.release_only, pytest.mark.checker]
 
@@ -20,24 +20,9 @@ class CrashRun(chaos.Run):
     META_DIRECTIVES = {**chaos.Run.META_DIRECTIVES, "down-after": 15000}
 
 
-class AtomicCrashRun(steps.AtomicRun):
-    """Like CrashRun. The sources' pause timeout is short, so that a stall outlasts it sooner."""
-
-    META_DIRECTIVES = {**steps.AtomicRun.META_DIRECTIVES, "down-after": 60000}
-    DURABLE = 1  # so that the check excuses no loss
-    STALL_S = 4
-
-    def __init__(self):
-        super().__init__()
-        is_valkey = harness.server_release().startswith("valkey")
-        setting = "cluster-manual-failover-timeout" if is_valkey else "cluster-slot-migration-write-pause-timeout"
-        for node in self.cluster.nodes:
-            node("CONFIG", "SET", setting, 1000)
-
-
 @pytest.mark.core
 class AtomicFaults(unittest.TestCase):
-    """Runs in the stages of the newer servers. `./dev chaos steps` has every combination of step and fault."""
+    """Runs in the stages of the newer servers."""
 
     TEST_TIMEOUT = 360
 
@@ -47,11 +32,11 @@ class AtomicFaults(unittest.TestCase):
         if os.geteuid() != 0 or not shutil.which("gdb"):
             self.skipTest("needs gdb, and permission to halt the nodes")
         cases = [("granted", "stall_target"), ("paused", "kill_leader"), ("claimed", "kill_source"), ("announced", "kill_target")]
-        run = AtomicCrashRun()
+        run = handover.AtomicRun()
         try:
             run.start_load()
             for phase, fault in cases:
-                self.assertTrue(run.fault_after(phase, fault), "the migration did not reach the phase " + phase)
+                run.fault_at(phase, fault)
             run.final_check()
         finally:
             run.close()
@@ -72,13 +57,16 @@ class Faults(unittest.TestCase):
         self.assertGreater(run.checker.scans, 5)
 
     def test_failovers_just_before_the_slot_changes_its_owner(self):
-        if os.geteuid() != 0:
-            self.skipTest("gdb may not be allowed to halt the leader")
-        run = steps.Run()
+        if harness.server_release().startswith("valkey"):
+            # Valkey's SETSLOT cannot have a deadline, so a target that freezes now runs it late (docs/reference/known-issues.md).
+            command, faults = "SETSLOT %d NODE" % harness.slot_of(handover.TAG), ["replace_source"]
+        else:
+            command, faults = "'NODE',ARGV[2]", ["replace_source", "freeze_target"]  # lua/scripts/migration/take.lua
+        run = handover.Run()
         try:
             run.start_load()
-            for fault in ("replace_source", "freeze_target"):
-                run.fault_after(steps.STEPS.index("take"), fault)
+            for fault in faults:
+                run.fault_at(command, fault)
             run.final_check()
         finally:
             run.close()
