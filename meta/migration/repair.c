@@ -1,7 +1,7 @@
 /*
  * BEGIN and ACCEPT: open a window on the target, and repair what an interrupted attempt has left there. The source's
  * spare (copy_key_batches.c) lists the keys that were not sent completely, which are deleted from the target, and has
- * the keys that a replaced target may have lost, which are restored.
+ * the keys that a replaced target may have lost, which are restored. The others get their exact expiry times back.
  */
 #include <stdlib.h>
 #include <string.h>

@@ -4,8 +4,9 @@
 --
 --   keyway:{TAG}batch    A hash in each slot of the batch. The module rejects commands on the keys that are its fields.
 --   keyway:fence:{TAG}   The backup, a hash in the window's first slot. A key's field is "?" while the source has the
---                        key, and then "EXPIRETIME DUMP", or "EXPIRETIME COPY" for a key that was copied in parts. The
---                        field with the backup's own name is "locked" or "".
+--                        key, and then "EXPIRETIME DUMP", or "EXPIRETIME COPY" for a key that was copied in parts. If the
+--                        target has no replica, only "EXPIRETIME" remains, and nothing for a key without one. The field
+--                        with the backup's own name is "locked" or "".
 --
 -- A node above maxmemory lets a script write once it has run a deleting command, even if that deleted nothing. Scripts
 -- therefore first delete the field "keyway:{}", which never exists.

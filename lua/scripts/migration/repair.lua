@@ -5,15 +5,20 @@
 return with_marker('mute', function()
   --#include prologue
 
-  -- In an importing slot, RENAME requires both keys. A key that is due expires later, so that it has its event.
+  -- A key that is due expires later, so that it has its event.
+  local function set_expiry(key, expires_at)
+    if expires_at ~= '-1' then
+      redis.call('PEXPIREAT', key, string.format('%.0f', math.max(expires_at, now[1] * 1000 + now[2] / 1000 + 2)))
+    end
+  end
+
+  -- In an importing slot, RENAME requires both keys.
   local function install(copy, key, expires_at)
     if redis.call('EXISTS', copy) == 1 then
       redis.call('UNLINK', key)
       redis.call('SET', key, '')
       redis.call('RENAME', copy, key)
-      if expires_at ~= '-1' then
-        redis.call('PEXPIREAT', key, string.format('%.0f', math.max(expires_at, now[1] * 1000 + now[2] / 1000 + 2)))
-      end
+      set_expiry(key, expires_at)
     elseif redis.call('EXISTS', key) == 0 then
       native.log(native.LOG_WARNING, '<keyway> A large key was evicted, flushed or expired at the end of its migration.')
     end
@@ -26,7 +31,10 @@ return with_marker('mute', function()
       redis.call('UNLINK', key)
     elseif copy then
       install(copy, key, expires_at)
-    elseif redis.call('EXISTS', key) == 0 then
+    elseif redis.call('EXISTS', key) == 1 then
+      -- MIGRATE has shifted the expiry time. The correction was lost if the leader missed the reply, or was replaced.
+      set_expiry(key, expires_at)
+    elseif value ~= expires_at then
       redis.call('RESTORE', key, expires_at == '-1' and 0 or expires_at, value:sub(#expires_at + 2), 'ABSTTL')
     end
   end

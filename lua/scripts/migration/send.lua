@@ -55,15 +55,17 @@ return with_marker('mute', function(is_muted)
 
   local function back_up(keys, key_expiries)
     redis.call('HDEL', backup, unpack(keys))
-    if not keeps_values then
-      return
-    end
     local fields = {}
     for i = 1, #keys do
-      fields[2 * i - 1] = keys[i]
-      fields[2 * i] = (key_expiries[i] or '-1') .. ' ' .. redis.call('DUMP', keys[i])
+      local entry = keeps_values and (key_expiries[i] or '-1') .. ' ' .. redis.call('DUMP', keys[i]) or key_expiries[i]
+      if entry then
+        fields[#fields + 1] = keys[i]
+        fields[#fields + 1] = entry
+      end
     end
-    redis.call('HSET', backup, unpack(fields))
+    if #fields > 0 then
+      redis.call('HSET', backup, unpack(fields))
+    end
   end
 
   local function add_to_reply(keys, key_expiries)

@@ -8,6 +8,7 @@ import unittest
 import pytest
 
 import harness
+import link_faults
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 from migration_harness import reserved, set_gossip
@@ -318,3 +319,23 @@ class FailedBatchesOnValkey(FailedBatches):
 
     def test_deleted_keys_stay_deleted(self):  # not a core test, because it needs another package
         super().test_deleted_keys_stay_deleted()
+
+
+@pytest.mark.parametrize("replicas", [0, pytest.param(1, marks=[pytest.mark.core, pytest.mark.long])])
+def test_expiry_times_stay_exact_if_the_reply_to_a_batch_is_lost(replicas):
+    """MIGRATE sends relative times, and the lost reply had the absolute ones. Without a replica, the backup has no values."""
+    cluster, plan = harness.Cluster(2, replicas, 60000), link_faults.Plan()
+    source, target = cluster.nodes[:2]
+    expiries = {cluster.key(0, i): 4_000_000_000_000 + i for i in range(50)}
+    with source.client() as c:
+        c.pipeline([("SET", key, "x" * 20000, "PXAT", at) for key, at in expiries.items()])
+    with MetaCluster(1, {**LONG_TIMEOUTS, "move-max-block-ms": 1000}, env=plan.env) as meta:
+        meta.attach(cluster)
+        plan.set({"lose-reply": 1000}, only="'MIGRATE'")
+        meta.leader().keyway("RESHARD", "SLOTS", harness.slot_of(cluster.key(0)), "FROM", source.id, "TO", target.id)
+        wait_until(lambda: source.calls("migrate"), 30, "a batch")
+        plan.clear()
+        wait_until(lambda: not meta.leader().keyway("OPS"), 60, "the migration to finish")
+        assert link_faults.injected(meta)["lose-reply"] > 0
+    with target.client() as c:
+        assert c.pipeline([("PEXPIRETIME", key) for key in expiries]) == list(expiries.values())
