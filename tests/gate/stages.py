@@ -37,10 +37,16 @@ CONTAINERS = [*PACKAGING, "Containerfile", "deploy/", "tests/containers/"]
 TEST = "./dev test packaged"
 ORDINARY = "not (timing or slow or packages or optimized or releases)"
 CHAOS = "tests/chaos/test_chaos.py"
+LINK_FAULTS = "tests/chaos/test_link_faults.py"
 IMAGE = "tests/containers/test_image.py"
 # The tests of atomic migration choose their own servers, so another server would only repeat them.
 MIGRATION = "tests/integration/migration --ignore tests/integration/migration/test_atomic_migration.py"
 RANDOMIZED = "$(grep -rlw --include='test_*.py' SIZE tests/integration)"
+
+
+def link_faults(seconds):
+    """Returns a command for each of three servers."""
+    return [f"KEYWAY_TEST_SECONDS={seconds} {TEST} {server} {LINK_FAULTS} -s" for server in ("redis-7.0", "redis-8.8", "valkey-9.1")]
 
 
 def gate(name, about, *commands, paths=PRODUCT, **options):
@@ -92,6 +98,7 @@ together(
     gate("three-hosts", "The Ansible collection on three hosts", f"{TEST} tests/hosts/test_three_hosts.py", paths=RELEASED),
     gate("demo-image", "The packages, and the image's demo", f"{TEST} tests/build/test_packages.py {IMAGE} -k 'test_packages or demo_cluster'", paths=RELEASED),
     gate("tcl", "The Tcl test suite of Redis 7.0", f"{TEST} tcl", strict=True),
+    gate("link-faults", "Migrations and family changes with lost commands", *link_faults(150), strict=True),
 )
 together(
     gate("tsan", "Tests with threads under TSan", "./dev test tsan unit", "./dev test tsan -n auto --dist=load -m 'tsan and not (release_only or slow)'"),
@@ -139,4 +146,4 @@ rotation("asan-marked", "Unit tests, long and marked tests under ASan", "./dev t
 rotation("random", "Randomized tests with larger inputs", f"KEYWAY_TEST_SIZE=4 {TEST} {RANDOMIZED} -n auto -m '{ORDINARY}'", parts=2)
 rotation("fuzz", "One minute of each fuzz target", "./dev test fuzz", strict=True)
 rotation("durable", "Every fault during durable moves and transactions", f"{TEST} {CHAOS} -s -k test_durable_writes", strict=True)
-rotation("migration-steps", "A fault after each step of a migration", f"{TEST} {CHAOS} -k migration_step", parts=12, strict=True)
+rotation("link-faults-long", "Migrations and family changes with lost commands", *link_faults(480), strict=True)
