@@ -7,8 +7,6 @@
  * stream and both kinds of slot migration. Looking at the name there is much cheaper than a keyspace event per new key.
  * The filter sees a command before it is queued or blocked, so it may run at any later time. A database therefore
  * counts as used until the process exits.
- *
- * The same names tell a resumed import whether its database has received writes, also if it is distributed.
  */
 #include "module/used_databases.h"
 
@@ -23,10 +21,10 @@
 enum { MAX_SEARCHED_KEYS = 10000 }; /* per slot */
 
 static const struct {
-    const char *prefix, *spread_prefix;
+    const char *prefix;
     int slot;
 } databases[] = {
-#define X(database, tag, slot) [database] = {"{" tag "}", "<" tag ">", slot},
+#define X(database, tag, slot) [database] = {"{" tag "}", slot},
     KW_DATABASE_TAGS(X)
 #undef X
 };
@@ -35,20 +33,12 @@ enum { DATABASES = KW_ARRAY_LEN(databases) };
 /* Bit n stands for database n. */
 static unsigned used;
 static unsigned unsearched; /* its slot may have loaded keys */
-static unsigned written;    /* since the last report. Only the first write pays for looking up its command. */
 
-static long long versions[DATABASES]; /* each grows between two reports if its database has received a write */
-
-void kw_databases_note_name(rm_command *command, kw_text name) {
-    kw_text rest = kw_text_from(name, 1);
+void kw_databases_note_name(kw_text name) {
+    kw_text rest = name;
     uint64_t number;
-    if (!kw_text_skip(&rest, "db") || !kw_text_read_number(&rest, DATABASES - 1, &number) || number == 0) return;
-    bool is_spread = name.bytes[0] == '<';
-    if (!kw_text_skip(&name, is_spread ? databases[number].spread_prefix : databases[number].prefix)) return;
-    if (!is_spread) used |= 1U << number;
-    if (written >> number & 1) return;
-    const kw_command_info *info = kw_catalog_find_at(command, 0);
-    if (!info || info->writes) written |= 1U << number;
+    if (!kw_text_skip(&rest, "{db") || !kw_text_read_number(&rest, DATABASES - 1, &number) || number == 0) return;
+    if (!(used >> number & 1) && kw_text_skip(&name, databases[number].prefix)) used |= 1U << number;
 }
 
 /* The commands in an append-only file bypass the filter and raise no event for a loaded key. */
@@ -87,20 +77,8 @@ void kw_databases_tick(void) {
     unsearched &= ~due;
 }
 
-static void print_writes(rm_info_context *info) {
-    for (unsigned number = 1; number < DATABASES; number++) {
-        char field[16];
-        versions[number] += written >> number & 1;
-        if (versions[number] == 0) continue;
-        snprintf(field, sizeof field, "writes_%u", number);
-        rm.InfoAddFieldLongLong(info, field, versions[number]);
-    }
-    written = 0;
-}
-
-/* A primary without a lease omits keyway_databases, so that the scripts run the commands that it rejects. */
+/* A primary without a lease reports nothing, so that the scripts run the commands that it rejects. */
 void kw_databases_print_info(rm_info_context *info, long long hidden_keys) {
-    if (rm.InfoAddSection(info, "writes") == RM_OK) print_writes(info);
     if (kw_fenced || rm.InfoAddSection(info, "databases") != RM_OK) return;
     if (hidden_keys >= 0) rm.InfoAddFieldLongLong(info, "hidden_keys", hidden_keys);
     rm.InfoAddFieldLongLong(info, "used_databases", used | searchable());

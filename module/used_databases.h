@@ -1,11 +1,11 @@
-/* Which numbered databases may have keys on this node, and which have received writes. */
+/* Which numbered databases may have keys on this node. */
 #pragma once
 
 #include "module/server/arguments.h"
 #include "module/server/catalog.h"
 
-/* Takes an argument that starts with '{' or '<'. */
-void kw_databases_note_name(rm_command *command, kw_text name);
+/* Takes an argument that starts with a brace. */
+void kw_databases_note_name(kw_text name);
 
 /* Call it from the filter for every command, once its key names are final. */
 static inline void kw_databases_note_command(rm_command *command, kw_text name) {
@@ -14,7 +14,7 @@ static inline void kw_databases_note_command(rm_command *command, kw_text name) 
     int argc = rm.CommandFilterArgsCount(command);
     for (int i = 1; i <= last && i < argc; i++) {
         kw_text text = kw_argument(command, i);
-        if (text.length > 0 && (text.bytes[0] == '{' || text.bytes[0] == '<')) kw_databases_note_name(command, text);
+        if (text.length > 0 && text.bytes[0] == '{') kw_databases_note_name(text);
     }
 }
 
@@ -22,5 +22,6 @@ static inline void kw_databases_note_command(rm_command *command, kw_text name) 
 void kw_databases_on_loading(void);
 /* Call it periodically. */
 void kw_databases_tick(void);
-/* Adds keyway_writes and keyway_databases. `hidden_keys` is negative unless a change of the families may hide some. */
+/* Adds the section keyway_databases. */
+/* `hidden_keys` is negative unless a change of the key families may hide some. */
 void kw_databases_print_info(rm_info_context *info, long long hidden_keys);

@@ -544,16 +544,19 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     /* ---- migrate and back up */
     {"import", "Migrate data from a running Redis server or cluster", .usage = "SOURCE [options]",
      .description = "Copies the keys and functions of SOURCE (HOST:PORT) into Keyway, verifies them, and replicates "
-                    "changes until you cut over. The source stays online. To resume after an interruption, run the "
-                    "same command in the same directory.",
+                    "changes until you cut over. The source stays online. To cut over, leave the import running, and "
+                    "run the same command with --switch on the same host. The import survives lost connections, but "
+                    "cannot be resumed once it has stopped.",
      .examples = "# Copy all databases and keep them in sync\n"
                  "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379\n\n"
                  "# Cut over: copy the last changes and make the source read-only\n"
                  "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379 --switch\n\n"
+                 "# Delete what a stopped import has copied, and start over\n"
+                 "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379 --flush-target\n\n"
                  "# Copy an entire Redis Cluster\n"
                  "keyway-cli import 10.0.0.5:6379 --cluster --proxy 10.0.0.1:7379",
      .exit_codes = "0  All keys are copied and replicated. With --switch, SOURCE is read-only.\n"
-                   "1  The import failed or is incomplete, or the cutover was already done\n"
+                   "1  The import or the cutover failed, or the cutover was already done\n"
                    "3  --dry-run found something that cannot be copied",
      .redis_role = "the source, if it has none of its own"},
 
@@ -570,9 +573,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
 
     {"export", "Copy all data to a standalone Redis server", .usage = "TARGET [options]",
      .description = "Copies every database and function library to TARGET (HOST:PORT), with the key names that "
-                    "applications use. It then keeps replicating changes until you press "
-                    "Ctrl-C. The cluster stays online. If the export is interrupted, run the same command in the "
-                    "same directory to resume.",
+                    "applications use. It then replicates changes until you cut over, as `keyway-cli import` does. The "
+                    "cluster stays online. A stopped export cannot be resumed.",
      .examples = "# Copy the data and keep it in sync\n"
                  "keyway-cli export 10.0.0.5:6379 --proxy 10.0.0.1:7379\n\n"
                  "# Cut over: copy the last changes and make the cluster read-only\n"
@@ -580,7 +582,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "# After an import, keep the old server up to date\n"
                  "keyway-cli export 10.0.0.5:6379 --proxy 10.0.0.1:7379 --reverse",
      .exit_codes = "0  All keys are copied and replicated. With --switch, Keyway is read-only.\n"
-                   "1  The export failed or is incomplete, or the cutover was already done"},
+                   "1  The export or the cutover failed, or the cutover was already done"},
 
     {"export verify", "Compare the target of an export with Keyway", .usage = "TARGET [options]",
      .description = "Works like `keyway-cli import verify`, and may pause writes briefly.",

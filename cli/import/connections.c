@@ -1,6 +1,6 @@
 /*
  * The connections of a job to its sources and its target. Every database has its own connection, so a pipeline can mix
- * databases without SELECT. A lost connection fails the job. Only failover.c reopens one.
+ * databases without SELECT. A lost connection fails the job. Only reconnect.c clears that error.
  */
 #include <poll.h>
 #include <stdio.h>
@@ -24,6 +24,25 @@ bool kw_import_fail(struct kw_import_job *job, const char *fmt, ...) {
     if (!kw_import_failed(job)) (void)vsnprintf(job->error, sizeof(job->error), fmt, args);
     va_end(args);
     return false;
+}
+
+bool kw_import_fail_request(struct kw_import_job *job, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    if (!kw_import_request_failed(job)) (void)vsnprintf(job->request_error, sizeof(job->request_error), fmt, args);
+    va_end(args);
+    return false;
+}
+
+void kw_import_start_again(struct kw_import_job *job, const char *fmt, ...) {
+    va_list args;
+    if (job->needs_rescan) return;
+    va_start(args, fmt);
+    (void)vsnprintf(job->rescan_reason, sizeof(job->rescan_reason), fmt, args);
+    va_end(args);
+    if (job->options->inspect != NULL)
+        kw_import_fail(job, "The comparison stopped because %s. Run the same command again.", job->rescan_reason);
+    job->needs_rescan = true;
 }
 
 /* ---- The primaries of a source cluster */
@@ -93,50 +112,46 @@ redisContext *kw_import_source_link(struct kw_import *import, unsigned database)
     return import->links[index];
 }
 
-long long kw_import_read_only_value(redisContext *link) {
-    redisReply *reply = kw_cli_link_command(link, "CONFIG GET min-replicas-to-write");
-    long long value = strtoll(kw_redis_string(kw_redis_at(reply, 1)), NULL, 10);
-    freeReplyObject(reply);
-    return value >= KW_IMPORT_READ_ONLY ? value : 0;
+long long kw_import_count_keys(struct kw_import_job *job, unsigned database) {
+    const redisReply *reply = kw_import_ask_target(job, job->targets[database], "DBSIZE");
+    if (!kw_redis_is(reply, REDIS_REPLY_INTEGER))
+        kw_import_fail(job, "Cannot check that database %u on %s is empty: %s", database, job->options->target,
+                       kw_redis_error(reply, "no response"));
+    return kw_redis_int(reply, 0);
 }
 
-/* The keys may be live data, so no message suggests deleting them. */
-static bool check_empty(struct kw_import_job *job, unsigned database) {
+bool kw_import_check_empty(struct kw_import_job *job, unsigned database) {
     const struct kw_import_options *options = job->options;
-    const redisReply *reply = kw_import_ask_target(job, job->targets[database], "DBSIZE");
-    long long keys = kw_redis_int(reply, -1);
-    if (keys < 0)
-        kw_import_fail(job, "Cannot check that database %u on %s is empty: %s", database, options->target,
-                       kw_redis_error(reply, "no response"));
-    if (keys <= 0) return keys == 0;
-    if (kw_import_read_only_value(job->sources[0].source) != 0)
-        return kw_import_fail(job,
-                              "The cutover is already done: %s is read-only. Nothing was copied into database %u on %s "
-                              "because it is not empty, and may have newer data.",
-                              job->sources[0].address, database, options->target);
+    long long keys = kw_import_count_keys(job, database);
+    if (keys == 0) return !kw_import_failed(job);
     return kw_import_fail(job,
                           "Cannot %s into database %u on %s because it is not empty (DBSIZE is %lld). If you have "
-                          "already cut over, those keys are your live data. %s To resume an earlier %s, run the "
-                          "command in the same directory or pass --state.",
-                          options->noun, database, options->target, keys, options->not_empty_hint, options->noun);
+                          "already cut over, those keys are your live data. "
+                          "If a stopped %s has left them, add --flush-target to delete them and start over. %s",
+                          options->noun, database, options->target, keys, options->noun, options->not_empty_hint);
 }
 
 static bool claim(struct kw_import_job *job, unsigned database) {
     KW_ASSERT((job->claimed >> database & 1) == 0);
-    if (job->options->inspect == NULL && !job->options->overwrites && !check_empty(job, database)) return false;
+    if (job->checked_target && !job->options->overwrites && !kw_import_check_empty(job, database)) return false;
     job->claimed |= 1U << database;
-    kw_import_state_save(job); /* before the first copy, so that a later run accepts the keys */
-    return !kw_import_failed(job);
+    return true;
 }
 
-/* Saves the connection's ID before its first write, so that a later run can close it. */
+/* Notes how the target knows the connection, so that the job can close it there after losing it. */
 static redisContext *open_writer(struct kw_import_job *job, unsigned database) {
-    const struct kw_import_options *options = job->options;
-    redisContext *link = open_database(job, options->target, &options->target_login, database);
-    if (link == NULL || !options->target_is_proxy) return link;
-    (void)snprintf(job->writers.proxy, sizeof(job->writers.proxy), "%s", options->target);
-    job->writers.ids[database] = kw_cli_link_number(link, "CLIENT ID", KW_IMPORT_UNKNOWN);
-    kw_import_state_save(job);
+    struct kw_import_writer *writer = &job->writers[database];
+    redisContext *link = open_database(job, job->options->target, &job->options->target_login, database);
+    if (link == NULL) return NULL;
+    redisReply *reply = kw_cli_link_command(link, "CLIENT INFO");
+    const char *info = kw_redis_string(reply), *address = strstr(info, " addr=");
+    *writer = (struct kw_import_writer){0};
+    if (address != NULL && strncmp(info, "id=", strlen("id=")) == 0) {
+        address += strlen(" addr=");
+        writer->id = strtoll(info + strlen("id="), NULL, 10);
+        (void)snprintf(writer->address, sizeof(writer->address), "%.*s", (int)strcspn(address, " "), address);
+    }
+    freeReplyObject(reply);
     return link;
 }
 
@@ -152,6 +167,15 @@ redisContext *kw_import_control_link(struct kw_import_job *job) {
     return job->control;
 }
 
+void kw_import_disconnect_target(struct kw_import_job *job) {
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) {
+        redisFree(job->targets[i]);
+        job->targets[i] = NULL;
+    }
+    redisFree(job->control);
+    job->control = NULL;
+}
+
 /* ---- Replies */
 
 bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *address) {
@@ -164,7 +188,7 @@ bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *a
         kw_import_show_status(job, "Waiting for %s, which has not responded for %llus.", address, waited_ms / 1000);
         if (waited_ms < TIMEOUT_MS && !kw_cli_screen_interrupted() && !is_replaced(job, address)) continue;
         link->err = REDIS_ERR_OTHER; /* a late reply must not be taken for that of another command */
-        return kw_import_fail(job, "%s has not responded for %llus. " KW_IMPORT_RERUN, address, waited_ms / 1000);
+        return kw_import_fail(job, "%s has not responded for %llus.", address, waited_ms / 1000);
     }
     return true;
 }
@@ -175,7 +199,7 @@ redisReply *kw_import_reply(struct kw_import_job *job, redisContext *link, const
     while (link->err == 0 && redisGetReplyFromReader(link, &reply) == REDIS_OK && reply == NULL &&
            kw_import_wait(job, link, address))
         (void)redisBufferRead(link);
-    if (reply == NULL) kw_import_fail(job, "Lost the connection to %s (%s). " KW_IMPORT_RERUN, address, link->errstr);
+    if (reply == NULL) kw_import_fail(job, "Lost the connection to %s (%s).", address, link->errstr);
     return reply;
 }
 
@@ -249,16 +273,6 @@ void kw_import_read_databases(struct kw_import *import) {
         if (options->all_databases || database == options->database) import->keys += keys;
         if (database > import->highest) import->highest = database;
     }
-}
-
-void kw_import_update_filled(struct kw_import_job *job) {
-    unsigned databases = 0;
-    if (!job->options->all_databases) return;
-    for (unsigned i = 0; i < job->count; i++) {
-        kw_import_read_databases(&job->sources[i]);
-        databases |= job->sources[i].databases;
-    }
-    if (!kw_import_failed(job)) job->filled &= databases;
 }
 
 void kw_import_refresh_databases(struct kw_import *import) {

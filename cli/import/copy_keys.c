@@ -32,7 +32,7 @@ static bool has_code(const char *error, const char *code) {
 
 /*
  * Hands a key to the source that a redirect names. While its slot is migrating, the two sources pass the key back and
- * forth. Fails the job if that primary is not one of the sources. Running the command again adds it.
+ * forth. Fails the job if that primary is not one of the sources.
  */
 static void follow_redirect(const struct kw_import_key *key, const char *redirect) {
     struct kw_import_job *job = key->source->job;
@@ -42,8 +42,8 @@ static void follow_redirect(const struct kw_import_key *key, const char *redirec
     if (moved != NULL) kw_import_invalidate(moved, key->is_late);
     kw_import_key_free(moved);
     if (import == NULL)
-        kw_import_fail(job, "The %s stopped because slots have moved to another primary (%s). " KW_IMPORT_RERUN,
-                       job->options->noun, redirect);
+        kw_import_fail(job, "The %s stopped because slots have moved to another primary (%s).", job->options->noun,
+                       redirect);
 }
 
 static void on_read_error(struct kw_rebuild *job, const char *error) {
@@ -120,8 +120,8 @@ static void on_write_error(struct kw_rebuild *job) {
 /* ---- Rounds */
 
 bool kw_import_may_continue(const struct kw_import_job *job) {
-    return !kw_import_failed(job) && !job->needs_rescan && !job->in_doubt && !kw_cli_screen_interrupted() &&
-           (job->deadline_ms == 0 || kw_clock_ms() < job->deadline_ms);
+    return !kw_import_failed(job) && !kw_import_request_failed(job) && !job->needs_rescan && !job->in_doubt &&
+           !kw_cli_screen_interrupted() && (job->deadline_ms == 0 || kw_clock_ms() < job->deadline_ms);
 }
 
 void kw_import_throttle(struct kw_import *import) {

@@ -2,7 +2,8 @@
  * Cuts over in four steps: pause writes with CLIENT PAUSE WRITE, copy everything up to the sources' offsets, set an
  * unreachable 'min-replicas-to-write' so that all writes fail, and unpause once the target's replicas have every write.
  *
- * If copying takes too long, the pause ends and the job continues. The next attempt has less to copy.
+ * If copying takes too long, the pause ends and the job continues. The next attempt has less to copy. If a step is
+ * rejected, the sources get their settings back, and only the request fails.
  *
  * The unreachable value encodes the settings that it replaces. Any later cutover of the same server can therefore
  * print how to restore them, even from another host.
@@ -21,24 +22,29 @@
 #include "cluster/redis_reply.h"
 
 enum { SWITCH_MS = 3000 }; /* how long a cutover may pause clients before it gives up */
-enum { PAUSE_MS = 2 * SWITCH_MS, CONFIRM_MS = 2000 };
+enum { PAUSE_MS = 2 * SWITCH_MS, CONFIRM_MS = 2000, RESTORE_TIMEOUT_MS = 30000 };
 
 /* READ_ONLY is added twice if 'min-replicas-max-lag' was 0, which disables that setting. */
 enum { READ_ONLY = KW_IMPORT_READ_ONLY, DEFAULT_LAG_S = 10 };
 
 #define MANUAL_CUTOVER                                                                                                 \
-    "To cut over manually, stop the clients that write to it, then use --no-follow instead of --switch."
+    "Allow that command. To cut over manually instead, stop the clients that write to it, and run `verify` until it "  \
+    "succeeds."
 
 /* ---- Checks */
+
+static bool has_failed(const struct kw_import_job *job) {
+    return kw_import_failed(job) || kw_import_request_failed(job);
+}
 
 bool kw_import_has_locks(struct kw_import_job *job) {
     bool found = false;
     for (unsigned i = 0; i < job->count && job->owners != NULL && !found; i++) {
         redisReply *slots = kw_cli_link_command(job->sources[i].source, "KW.SLOTS 0");
         const char *error = kw_redis_error(slots, slots == NULL ? "no response" : NULL);
-        if (error != NULL && strstr(error, "unknown command") == NULL && !kw_import_failed(job) &&
-            job->options->source_login.role == NULL)
-            kw_import_fail(job, "Cannot check %s for cross-slot transactions: %s", job->sources[i].address, error);
+        if (error != NULL && strstr(error, "unknown command") == NULL && job->options->source_login.role == NULL)
+            kw_import_fail_request(job, "Cannot check %s for cross-slot transactions: %s", job->sources[i].address,
+                                   error);
         found = kw_redis_len(slots) > 0;
         freeReplyObject(slots);
     }
@@ -60,9 +66,10 @@ bool kw_import_check_slots(struct kw_import_job *job) {
         freeReplyObject(reply);
     }
     if (good && memchr(served, false, sizeof(served)) == NULL) return true;
-    return kw_import_fail(job,
-                          "The %s stopped because the cluster has failed over or is migrating slots. " KW_IMPORT_RERUN,
-                          job->options->noun);
+    return kw_import_fail_request(job,
+                                  "Cannot finish the %s, because the cluster is failing over or migrating slots. Try "
+                                  "again when that is done. If it has gained a shard, you must start over.",
+                                  job->options->noun);
 }
 
 /* ---- Catching up */
@@ -73,8 +80,8 @@ static bool copy_last_changes(struct kw_import_job *job, uint64_t deadline_ms) {
     if (!kw_import_check_slots(job) || !kw_import_catch_up(job)) return false;
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         if (!import->is_primary)
-            return kw_import_fail(job, "Cannot cut over: %s is a replica. Run the command for its primary instead.",
-                                  import->address);
+            return kw_import_fail_request(
+                job, "Cannot cut over: %s is a replica. Promote it, or start over with its primary.", import->address);
     }
     job->deadline_ms = deadline_ms;
     do {
@@ -86,7 +93,7 @@ static bool copy_last_changes(struct kw_import_job *job, uint64_t deadline_ms) {
     } while (!done && !job->needs_mapping && kw_import_may_continue(job));
     job->deadline_ms = 0;
     for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].rejected.first == NULL;
-    return done && !kw_import_failed(job) && !job->needs_rescan && !job->needs_mapping;
+    return done && !has_failed(job) && !job->needs_rescan && !job->needs_mapping;
 }
 
 /* ---- Rejecting writes */
@@ -97,8 +104,8 @@ static bool config_get(struct kw_import *import, const char *name, long long *va
     bool good = text[0] != '\0';
     *value = strtoll(text, NULL, 10);
     if (!good)
-        kw_import_fail(import->job, "Cannot read '%s' on %s (%s). " MANUAL_CUTOVER, name, import->address,
-                       kw_redis_error(reply, "no value"));
+        kw_import_fail_request(import->job, "Cannot read '%s' on %s (%s). " MANUAL_CUTOVER, name, import->address,
+                               kw_redis_error(reply, "no value"));
     freeReplyObject(reply);
     return good;
 }
@@ -106,7 +113,8 @@ static bool config_get(struct kw_import *import, const char *name, long long *va
 static bool config_set(struct kw_import *import, const char *name, long long value) {
     char error[128];
     return kw_cli_link_succeeds(import->source, error, sizeof(error), "CONFIG SET %s %lld", name, value) ||
-           kw_import_fail(import->job, "Cannot set '%s' on %s (%s). " MANUAL_CUTOVER, name, import->address, error);
+           kw_import_fail_request(import->job, "Cannot set '%s' on %s (%s). " MANUAL_CUTOVER, name, import->address,
+                                  error);
 }
 
 static bool read_settings(struct kw_import *import) {
@@ -118,37 +126,64 @@ static bool read_settings(struct kw_import *import) {
 }
 
 /* Returns the 'min-replicas-to-write' of the read-only source. An earlier cutover may have set it already. */
-static long long read_only_value(const struct kw_import *import) {
+static long long value_to_set(const struct kw_import *import) {
     bool lag_was_zero = import->lag_was_zero || import->min_replicas >= 2LL * READ_ONLY;
     return import->min_replicas % READ_ONLY + (lag_was_zero ? 2LL * READ_ONLY : READ_ONLY);
 }
 
 static bool reject_writes(struct kw_import *import) {
-    return config_set(import, "min-replicas-to-write", read_only_value(import)) &&
+    return config_set(import, "min-replicas-to-write", value_to_set(import)) &&
            (!import->lag_was_zero || config_set(import, "min-replicas-max-lag", DEFAULT_LAG_S));
 }
 
-static void print_undo(FILE *out, const struct kw_import *import) {
+long long kw_import_read_only_value(redisContext *link) {
+    redisReply *reply = kw_cli_link_command(link, "CONFIG GET min-replicas-to-write");
+    long long value = strtoll(kw_redis_string(kw_redis_at(reply, 1)), NULL, 10);
+    freeReplyObject(reply);
+    return value >= READ_ONLY ? value : 0;
+}
+
+void kw_import_format_undo(const struct kw_import *import, long long read_only_value, struct kw_str *out) {
     const struct kw_cli_login *login = &import->job->options->source_login;
     const char *colon = strrchr(import->address, ':'), *host = import->address + (import->address[0] == '[');
     struct kw_str cli = {0};
     kw_str_printf(&cli, "redis-cli -h %.*s -p %s", (int)(colon - host) - (host != import->address), host, colon + 1);
     kw_str_append_text(&cli, kw_cli_login_options(login));
-    (void)fputs("To undo this, run: ", out);
-    if (read_only_value(import) >= 2LL * READ_ONLY)
-        (void)fprintf(out, "%s CONFIG SET min-replicas-max-lag 0 && ", cli.data);
-    (void)fprintf(out, "%s CONFIG SET min-replicas-to-write %lld\n", cli.data, import->min_replicas % READ_ONLY);
+    if (read_only_value >= 2LL * READ_ONLY) kw_str_printf(out, "%s CONFIG SET min-replicas-max-lag 0 && ", cli.data);
+    kw_str_printf(out, "%s CONFIG SET min-replicas-to-write %lld", cli.data, read_only_value % READ_ONLY);
     kw_str_deinit(&cli);
 }
 
+static bool write_old_settings(const struct kw_import *import, redisContext *link) {
+    char error[128];
+    redisReply *reply = kw_cli_link_command(link, "CONFIG GET min-replicas-to-write");
+    const char *current = kw_redis_string(kw_redis_at(reply, 1));
+    bool is_unchanged = current[0] != '\0' && strtoll(current, NULL, 10) == import->min_replicas;
+    freeReplyObject(reply);
+    if (is_unchanged) return true;
+    if (import->lag_was_zero && !kw_cli_link_succeeds(link, error, sizeof(error), "CONFIG SET min-replicas-max-lag 0"))
+        return false;
+    return kw_cli_link_succeeds(link, error, sizeof(error), "CONFIG SET min-replicas-to-write %lld",
+                                import->min_replicas);
+}
+
+/* The cutover may have failed because it lost its connection, just after making the source read-only. */
 static void restore_settings(struct kw_import *import) {
-    long long current = 0;
-    if (config_get(import, "min-replicas-to-write", &current) && current == import->min_replicas) return;
-    if ((!import->lag_was_zero || config_set(import, "min-replicas-max-lag", 0)) &&
-        config_set(import, "min-replicas-to-write", import->min_replicas))
-        return;
-    kw_report_error("The cutover failed, but %s may still be read-only.", import->address);
-    print_undo(stderr, import);
+    struct kw_import_job *job = import->job;
+    char error[128];
+    if (write_old_settings(import, import->source)) return;
+    redisContext *link =
+        kw_cli_link_open_at(&job->options->source_login, import->address, RESTORE_TIMEOUT_MS, error, sizeof(error));
+    bool restored = link != NULL && write_old_settings(import, link);
+    redisFree(link);
+    if (restored) return;
+    struct kw_str undo = {0};
+    kw_import_format_undo(import, value_to_set(import), &undo);
+    kw_import_fail_request(job, "The cutover failed.");
+    size_t len = strlen(job->request_error);
+    (void)snprintf(job->request_error + len, sizeof(job->request_error) - len,
+                   "\n%s may still be read-only. To undo this, run: %s", import->address, undo.data);
+    kw_str_deinit(&undo);
 }
 
 /* ---- The cutover */
@@ -164,7 +199,8 @@ static bool pause_writes(struct kw_import *import) {
     if (began == 0) kw_report_progress("The cutover was postponed, because %s is already paused.", import->address);
     if (began >= 0) return began > 0;
     return kw_cli_link_succeeds(import->source, error, sizeof(error), "CLIENT PAUSE %d WRITE", PAUSE_MS) ||
-           kw_import_fail(import->job, "Cannot pause writes on %s (%s). " MANUAL_CUTOVER, import->address, error);
+           kw_import_fail_request(import->job, "Cannot pause writes on %s (%s). " MANUAL_CUTOVER, import->address,
+                                  error);
 }
 
 /* A planned failover also pauses its primary, and would lose the writes that run if that pause ends early. */
@@ -179,7 +215,7 @@ static bool resume_writes(const struct kw_import *import, bool is_read_only) {
 /* A transaction that holds locks may have written only some of its keys. */
 static bool settle(struct kw_import_job *job, bool (*verify)(struct kw_import_job *job), uint64_t deadline_ms) {
     job->found_locks = kw_import_has_locks(job);
-    while (!job->found_locks && copy_last_changes(job, deadline_ms)) {
+    while (!job->found_locks && !has_failed(job) && copy_last_changes(job, deadline_ms)) {
         job->deadline_ms = deadline_ms;
         bool same = verify(job), may_retry = kw_import_may_continue(job);
         job->deadline_ms = 0;
@@ -193,8 +229,8 @@ static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_im
     unsigned changed = 0;
     if (!settle(job, kw_import_verify_busy, deadline_ms)) return false;
     if (check != NULL) check(job);
-    while (changed < job->count && !kw_import_failed(job)) (void)reject_writes(&job->sources[changed++]);
-    if (!kw_import_failed(job) && settle(job, kw_import_verify_unreplicated, kw_clock_ms() + SWITCH_MS) &&
+    while (changed < job->count && !has_failed(job)) (void)reject_writes(&job->sources[changed++]);
+    if (!has_failed(job) && settle(job, kw_import_verify_unreplicated, kw_clock_ms() + SWITCH_MS) &&
         kw_import_confirm(job, CONFIRM_MS))
         return true;
     while (changed > 0) restore_settings(&job->sources[--changed]);
@@ -231,7 +267,7 @@ bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_
     if (!resumed)
         kw_report_progress("Writes stay paused for up to %ds, because a failover may be in progress.", PAUSE_MS / 1000);
     job->paused_ms = kw_clock_ms() - begun_ms;
-    if (!good && paused == job->count && !kw_import_failed(job)) report_postponed(job);
+    if (!good && paused == job->count && !has_failed(job)) report_postponed(job);
     return good;
 }
 
@@ -252,6 +288,9 @@ void kw_import_switch_report(const struct kw_import_job *job) {
     (void)printf("Writes were paused for %llums.\n", (unsigned long long)job->paused_ms);
     for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         (void)printf("%s is now read-only: writes to all of its databases fail with NOREPLICAS.\n", import->address);
-        print_undo(stdout, import);
+        struct kw_str undo = {0};
+        kw_import_format_undo(import, value_to_set(import), &undo);
+        (void)printf("To undo this, run: %s\n", undo.data);
+        kw_str_deinit(&undo);
     }
 }

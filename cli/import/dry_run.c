@@ -102,9 +102,9 @@ static void check_target(struct kw_import_job *job) {
         import->formats_differ = !kw_node_info_reads_dumps(&target, &source);
     }
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
-        if (kw_redis_int(kw_import_ask_target(job, job->targets[database], "DBSIZE"), 0) > 0)
-            list_add(&found.problems, "Database %u: it is not empty in Keyway, so an import can only be resumed",
-                     database);
+        if (!job->options->flushes_target &&
+            kw_redis_int(kw_import_ask_target(job, job->targets[database], "DBSIZE"), 0) > 0)
+            list_add(&found.problems, "Database %u: it is not empty in Keyway", database);
     }
     if (kw_import_find_different_library(job, false, &library))
         list_add(&found.problems, "Function library '%s': Keyway has one with that name and other code", library.data);
@@ -196,9 +196,10 @@ static void print_source(struct kw_import *import) {
     for (unsigned i = 0; i < job->count; i++) check_permissions(&job->sources[i], &denied);
     list_print(&denied, "Missing permissions for replication and the cutover");
     long long backlog = kw_redis_info_number(kw_import_source_info(import, "replication"), "repl_backlog_size");
-    (void)printf("\nThe replication backlog holds %s. If more is written while the import is stopped, it copies all "
-                 "keys again.\n",
-                 kw_cli_amount_bytes(old, (unsigned long long)backlog));
+    (void)printf(
+        "\nThe replication backlog holds %s. If more is written while the import is disconnected, it copies all "
+        "keys again.\n",
+        kw_cli_amount_bytes(old, (unsigned long long)backlog));
     if (import->formats_differ)
         (void)puts("The shards cannot read the source's DUMP format. Hash field TTLs and newer stream features are "
                    "copied only if they support them.");
@@ -241,8 +242,8 @@ void kw_import_check(struct kw_import_job *job) {
                                "command, or cut over manually.",
                                import->address);
         else if (bytes > 0 && bytes >> 20 < KW_IMPORT_BACKLOG_MB)
-            kw_report_progress("An interrupted import can resume only until %s has received %s of writes. To allow "
-                               "more, run `CONFIG SET repl-backlog-size %dmb` there.",
+            kw_report_progress("The import copies all keys again if %s receives more than %s of writes while it is "
+                               "disconnected. To allow more, run `CONFIG SET repl-backlog-size %dmb` there.",
                                import->address, kw_cli_amount_bytes(size, bytes), KW_IMPORT_BACKLOG_MB);
     }
 }
@@ -252,10 +253,11 @@ int kw_import_preview(struct kw_import_job *job) {
     char size[KW_CLI_AMOUNT_SIZE];
     found.slot_bytes = kw_calloc(KW_SLOT_COUNT, sizeof(*found.slot_bytes));
     bool good = kw_import_control_link(job) != NULL && kw_cli_naming_read(&found.naming, job->control);
+    if (good && job->options->flushes_target) good = kw_import_check_existing(job) && kw_import_confirm_deletion(job);
     if (good) check_target(job);
     const struct kw_import_queue *queues = NULL;
     unsigned queue_count = good ? kw_import_find_queues(job, &queues) : 0;
-    if (good && kw_import_job_scan(job, KW_IMPORT_COPY)) {
+    if (good && kw_import_inspect_all(job, KW_IMPORT_COPY)) {
         (void)printf("The import would copy %llu key%s, about %s. Nothing has been changed.\n", found.keys,
                      KW_CLI_PLURAL(found.keys), kw_cli_amount_bytes(size, found.bytes));
         print_shards(job);

@@ -25,11 +25,12 @@
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
-enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000 };
+enum { TIMEOUT_MS = 30000, LOCKS_POLL_MS = 2, RESERVE_MS = 1000 };
 enum { COPY = 1, VERIFY = 2 }; /* actions */
 
 static bool reverse;
-static struct kw_import_options options = {.noun = "export", .source_name = "Keyway", .share = KW_IMPORT_DEFAULT_SHARE};
+static struct kw_import_options options = {
+    .noun = "export", .source_name = "Keyway", .scope = "export", .share = KW_IMPORT_DEFAULT_SHARE};
 
 static struct {
     struct kw_cli_naming naming;
@@ -152,7 +153,6 @@ static bool open_target(void) {
     return kind == KW_CLI_REDIS_SINGLE;
 }
 
-/* The keys in the state file get their names from this list. */
 static bool load_families(void) {
     const char *error = read_families();
     return error == NULL || kw_report_error("Cannot read the key families: %s", error);
@@ -164,10 +164,7 @@ static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
     if (!kw_redis_is(databases, REDIS_REPLY_ARRAY))
         kw_import_fail(job, "Cannot list the databases: %s", kw_redis_error(databases, "no response"));
     for (unsigned i = 0; i < kw_redis_len(databases) && i < KW_DATABASES_MAX; i++) {
-        if (kw_redis_map_int(kw_redis_at(databases, i), "keys", 0) > 0)
-            (void)kw_import_target_link(job, i);
-        else
-            job->filled &= ~(1U << i);
+        if (kw_redis_map_int(kw_redis_at(databases, i), "keys", 0) > 0) (void)kw_import_target_link(job, i);
     }
     freeReplyObject(databases);
 }
@@ -188,9 +185,8 @@ static void claim_old_databases(struct kw_import_job *job) {
     }
 }
 
-/* Claiming the databases has run the checks. Nothing is written or saved until the job runs. */
-static int print_plan(const struct kw_import_job *job) {
-    if (kw_import_failed(job)) {
+static int print_plan(struct kw_import_job *job) {
+    if (!kw_import_check_existing(job) || !kw_import_confirm_deletion(job)) {
         kw_report_error("%s", job->error);
         return KW_EXIT_FAILED;
     }
@@ -198,7 +194,7 @@ static int print_plan(const struct kw_import_job *job) {
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
         if ((job->claimed >> database & 1) == 0) continue;
         (void)printf("Would copy database %u to %s%s.\n", database, options.target,
-                     options.overwrites || job->resumed ? ", replacing its keys there" : "");
+                     options.overwrites ? ", replacing its keys there" : "");
     }
     (void)printf("Would copy the function libraries to %s.\n", options.target);
     if (options.switches) (void)puts("Would pause writes briefly, and make the cluster read-only.");
@@ -210,6 +206,7 @@ static int run_job(struct kw_import_job *job) {
     /* A read-only cluster has been replaced, so the target may have newer data. */
     options.overwrites = reverse && kw_import_read_only_value(export.target.link) != 0 &&
                          kw_import_read_only_value(job->sources[0].source) == 0;
+    if (options.overwrites) options.flushes_target = false; /* it is still read-only, and is overwritten anyway */
     claim_databases(job, kw_cli.proxy);
     if (options.inspect != NULL) return kw_import_verify(job);
     if (options.overwrites) claim_old_databases(job);
@@ -221,16 +218,11 @@ static int run_job(struct kw_import_job *job) {
 }
 
 static int run_export(struct kw_cli_context *cli) {
-    static char state[NAME_SIZE], scope[NAME_SIZE];
     int code = KW_EXIT_FAILED;
     bool has_naming = kw_cli_naming_read(&export.naming, cli->proxy);
-    (void)snprintf(scope, sizeof(scope), "export-%u-%u", export.naming.databases, export.naming.spread);
-    options.scope = scope;
     if (has_naming && !kw_import_delegate(&options, &code) && open_target() &&
         kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command) &&
         load_families()) {
-        (void)snprintf(state, sizeof(state), "keyway-export-%s", options.target);
-        if (options.state == NULL) options.state = state;
         options.source_login = cli->login;
         options.not_empty_hint = reverse
                                      ? "--reverse overwrites only a server that `import --switch` has made read-only."
@@ -284,13 +276,14 @@ static const struct kw_cli_option options_table[] = {
     {"dry-run", NULL, "Print the changes without making them", .flag = &options.dry_run, .actions = COPY},
     {"force", NULL, "Allow --reverse to empty the databases that are empty in Keyway", .flag = &kw_cli.force,
      .actions = COPY},
-    {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},
-    {"overwrite", NULL, "Allow a resumed run to replace all copied data", .flag = &options.may_recopy, .actions = COPY},
-    {"skip-verify", NULL, "Cut over without comparing both sides", .flag = &options.skips_verify, .actions = COPY},
+    {"no-follow", NULL, "Copy and verify once, then exit. Later changes are not copied.", .flag = &options.no_follow,
+     .actions = COPY},
+    {"flush-target", NULL, "Delete all keys in the destination databases first, to start over after a stopped export",
+     .flag = &options.flushes_target, .actions = COPY},
+    KW_CLI_YES_OPTION(COPY),
+    {"skip-verify", NULL, "Finish without comparing both sides", .flag = &options.skips_verify, .actions = COPY},
     {"share", "PERCENT", "Use at most this percentage of each primary's time (default: 30)", .number = &options.share,
      .min = 1, .max = 100},
-    {"state", "FILE", "Save progress to FILE (default: keyway-export-TARGET in the current directory)",
-     .string = &options.state, .actions = COPY},
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,
     KW_CLI_EXTERNAL_OPTIONS("target", "KEYWAY_TARGET_PASSWORD"),

@@ -11,7 +11,7 @@
 #include "cli/lib/report.h"
 #include "cluster/nodes/server_module.h"
 
-enum { TIMEOUT_MS = 30000, NAME_SIZE = 512 };
+enum { TIMEOUT_MS = 30000, SCOPE_SIZE = 64 };
 enum { COPY = 1, VERIFY = 2 }; /* actions */
 
 static unsigned only_database = UINT_MAX, into = UINT_MAX;
@@ -44,12 +44,12 @@ static void check_other_databases(struct kw_import_job *job) {
         if (options.all_databases || kw_cli.force || job->request.force) continue;
         if (options.database < KW_DATABASES_MAX) others &= ~(1U << options.database);
         if (others == 0 && (highest < KW_DATABASES_MAX || highest == options.database)) continue;
-        kw_import_fail(job,
-                       "Cannot cut over only database %u: database %u of %s also has keys, and --switch would make it "
-                       "read-only without copying it. Omit --db and --into to import all databases, or add --force if "
-                       "you import or abandon the others separately.",
-                       options.database, others != 0 ? (unsigned)__builtin_ctz(others) : highest,
-                       job->sources[i].address);
+        kw_import_fail_request(
+            job,
+            "Cannot cut over only database %u: database %u of %s also has keys, and --switch would make it "
+            "read-only without copying it. Omit --db and --into to import all databases, or add --force if "
+            "you import or abandon the others separately.",
+            options.database, others != 0 ? (unsigned)__builtin_ctz(others) : highest, job->sources[i].address);
     }
 }
 
@@ -75,7 +75,7 @@ static bool is_standalone(const char *address) {
 }
 
 static void prepare(struct kw_import_job *job) {
-    if (!job->resumed) kw_import_check(job);
+    kw_import_check(job);
     kw_import_learn_queues(job);
 }
 
@@ -114,6 +114,7 @@ static int offer_way_back(struct kw_cli_context *cli) {
 
 static int run_job(struct kw_import_job *job) {
     if (options.switches && !options.dry_run) check_other_databases(job);
+    if (kw_import_request_failed(job)) return KW_FAIL(KW_EXIT_FAILED, "%s", job->request_error);
     if (!options.all_databases) (void)kw_import_target_link(job, into);
     if (options.inspect != NULL) return options.dry_run ? kw_import_preview(job) : kw_import_verify(job);
     kw_import_job_run(job);
@@ -126,20 +127,13 @@ static int run_job(struct kw_import_job *job) {
     return kw_import_job_report(job);
 }
 
-static void select_databases(const char *address) {
-    static char state[NAME_SIZE], scope[NAME_SIZE];
+static void select_databases(void) {
+    static char scope[SCOPE_SIZE];
     options.all_databases = only_database == UINT_MAX && into == UINT_MAX;
     options.database = only_database != UINT_MAX ? only_database : 0;
     if (into == UINT_MAX) into = options.database;
-    if (options.all_databases) {
-        (void)snprintf(state, sizeof(state), "keyway-import-%s", address);
-        (void)snprintf(scope, sizeof(scope), "import");
-    } else {
-        (void)snprintf(state, sizeof(state), "keyway-import-%s-%u", address, options.database);
-        (void)snprintf(scope, sizeof(scope), "import-%u-into-%u", options.database, into);
-    }
-    if (options.state == NULL) options.state = state;
-    options.scope = scope;
+    (void)snprintf(scope, sizeof(scope), "import-%u-into-%u", options.database, into);
+    options.scope = options.all_databases ? "import" : scope;
 }
 
 static int run_import(struct kw_cli_context *cli) {
@@ -172,7 +166,8 @@ static int run_verify(struct kw_cli_context *cli) {
 /* ---- Command line */
 
 static bool check(struct kw_cli_context *cli) {
-    select_databases(cli->args[0]);
+    (void)cli;
+    select_databases();
     if (into >= KW_DATABASES_MAX)
         return kw_report_error("Keyway has only databases 0 to 15. Choose one for database %u with --into.", into);
     options.source_login = kw_cli_credentials()->source;
@@ -193,16 +188,15 @@ static const struct kw_cli_option options_table[] = {
     {"force", NULL,
      "Allow --switch with --db or --into, although other databases become read-only without being copied",
      .flag = &kw_cli.force, .actions = COPY},
-    {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},
-    {"overwrite", NULL, "Allow a resumed run to replace all copied data", .flag = &options.may_recopy, .actions = COPY},
-    {"skip-offline", NULL,
-     "Do not wait for a replica that is offline, or for an unreachable proxy that an interrupted run has used",
-     .flag = &options.skips_offline},
-    {"skip-verify", NULL, "Cut over without comparing both sides", .flag = &options.skips_verify, .actions = COPY},
+    {"no-follow", NULL, "Copy and verify once, then exit. Later changes are not copied.", .flag = &options.no_follow,
+     .actions = COPY},
+    {"flush-target", NULL, "Delete all keys in the destination databases first, to start over after a stopped import",
+     .flag = &options.flushes_target, .actions = COPY},
+    KW_CLI_YES_OPTION(COPY),
+    {"skip-offline", NULL, "Do not wait for a replica that is offline", .flag = &options.skips_offline},
+    {"skip-verify", NULL, "Finish without comparing both sides", .flag = &options.skips_verify, .actions = COPY},
     {"share", "PERCENT", "Use at most this percentage of the source's time (default: 30)", .number = &options.share,
      .min = 1, .max = 100},
-    {"state", "FILE", "Save progress to FILE (default: keyway-import-SOURCE[-DB] in the current directory)",
-     .string = &options.state, .actions = COPY},
     KW_CLI_JSON_OPTION(0),
     KW_CLI_EXTERNAL_OPTIONS("source", "KEYWAY_SOURCE_PASSWORD"),
     {"username", "USER", "Same as --source-username", .string = &kw_cli.external.user},

@@ -1,20 +1,16 @@
 /*
- * Runs a job. The sources advance through their phases (phases.c) round-robin, one page at a time,
- * until the copy is verified and the operator asks for the cutover. A job that stops earlier can be resumed
- * (checkpoint.c).
+ * Runs a job. The sources advance through their phases (phases.c) round-robin, one page at a time, until the copy is
+ * verified and the operator asks for the cutover. A job that stops earlier must start over.
  */
 #include <signal.h>
-#include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/import/job.h"
-#include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cluster/redis_reply.h"
 
-enum { IDLE_MS = 20, POLL_MS = 200, TICK_MS = 1000, CONFIRM_MS = 1000, START_MS = 30000, CUTOVER_LAG_MS = 250 };
+enum { IDLE_MS = 20, POLL_MS = 200, TICK_MS = 1000, CONFIRM_MS = 1000, CUTOVER_LAG_MS = 250 };
 enum { CUTOVER_RETRY_MS = 10000 }; /* between attempts */
 
 /* ---- Main loop */
@@ -23,57 +19,24 @@ static bool is_running(const struct kw_import_job *job) {
     return !kw_cli_screen_interrupted() && !kw_import_failed(job);
 }
 
-/* A proxy reports lost writes until a connection writes again, so a rescan starts with new connections. */
-static void close_target(struct kw_import_job *job) {
-    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) {
-        redisFree(job->targets[i]);
-        job->targets[i] = NULL;
-    }
-    redisFree(job->control);
-    job->control = NULL;
-}
-
 /* Returns false if copying must wait. */
 static bool update_mapping(struct kw_import_job *job) {
     if (job->needs_mapping) job->needs_mapping = !job->options->reload_mapping(job);
     return !job->needs_mapping;
 }
 
-/* Returns the bit mask of those of the target's `databases` that are known to be empty. */
-static unsigned find_empty(struct kw_import_job *job, unsigned databases) {
-    unsigned empty = 0;
-    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
-        if ((databases >> database & 1) == 0) continue;
-        const redisReply *keys = kw_import_ask_target(job, kw_import_target_link(job, database), "DBSIZE");
-        if (kw_redis_is(keys, REDIS_REPLY_ERROR))
-            kw_import_fail(job, "Cannot count the keys on %s: %s", job->options->target, keys->str);
-        if (kw_redis_int(keys, -1) == 0) empty |= 1U << database;
-    }
-    return empty;
-}
-
 /* A key can move between sources while changes are being missed, so all of them start again. */
 static void restart_if_needed(struct kw_import_job *job) {
     if (!job->needs_rescan || kw_import_failed(job)) return;
-    if (kw_import_is_protected(job) && find_empty(job, job->claimed) != job->claimed) {
-        kw_import_fail(
-            job,
-            "The %s must copy all keys again, because %s. It stopped instead, because a new copy would replace all "
-            "data on %s. If no application has written there, and %s still has all its data, add --overwrite.",
-            job->options->noun, job->rescan_reason, job->options->target, job->options->source_name);
-        return;
-    }
     kw_import_clear_progress();
     if (job->rescan_reason[0] != '\0') kw_report_progress("Copying all keys again, because %s.", job->rescan_reason);
-    job->needs_rescan = job->protects_target = false;
-    job->filled = 0;
+    job->needs_rescan = job->was_verified = false;
     job->verification.verdict = KW_IMPORT_UNVERIFIED;
     job->is_ready = job->is_prompting = false;
     job->needs_mapping = job->options->reload_mapping != NULL;
     kw_import_set_clear(&job->tracked);
-    close_target(job);
+    kw_import_disconnect_target(job); /* a proxy reports lost writes until a connection writes again */
     for (unsigned i = 0; i < job->count; i++) kw_import_restart(&job->sources[i]);
-    kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_FIRST);
 }
 
 static bool is_in_sync(struct kw_import_job *job) {
@@ -89,10 +52,10 @@ static bool has_little_left(const struct kw_import_job *job) {
     return true;
 }
 
-static bool has_rejected_keys(const struct kw_import_job *job) {
-    bool found = false;
-    for (unsigned i = 0; i < job->count; i++) found = found || job->sources[i].rejected.first != NULL;
-    return found;
+static size_t count_rejected(const struct kw_import_job *job) {
+    size_t count = 0;
+    for (unsigned i = 0; i < job->count; i++) count += job->sources[i].rejected.table.count;
+    return count;
 }
 
 /* Applies the streams, and copies one page of changes and one of the current phase from each source. */
@@ -111,7 +74,6 @@ static void tick(struct kw_import_job *job) {
         if (kw_import_read_offset(&job->sources[i])) kw_import_refresh_databases(&job->sources[i]);
     }
     (void)kw_import_check_history(job);
-    kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_PERIODIC);
 }
 
 /* Clients are paused only while the replicas respond and the streams can be applied in a moment. */
@@ -128,71 +90,22 @@ static bool is_ready_for_cutover(struct kw_import_job *job) {
     return false;
 }
 
-bool kw_import_job_await_target(struct kw_import_job *job) {
-    uint64_t deadline_ms = kw_clock_ms() + START_MS;
-    while (!kw_import_check_history(job) && !kw_import_failed(job)) {
-        if (kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted())
-            kw_import_fail(job, "Cannot start: not every primary of %s responds to INFO.", job->options->target);
-        kw_process_pause_ms(IDLE_MS);
-    }
-    return !kw_import_failed(job);
-}
-
-static void await_old_writers(struct kw_import_job *job) {
-    while (!kw_import_failed(job) && !kw_import_close_old_writers(job)) {
-        if (kw_cli_screen_interrupted())
-            kw_import_fail(job, "Interrupted while waiting for proxy %s. Nothing was copied.", job->old_writers.proxy);
-        kw_import_watch_sources(job);
-        kw_process_pause_ms(POLL_MS);
-    }
-}
-
-/*
- * The checkpoint is wrong if the target was emptied or has lost writes since it was saved. Any later write may be an
- * application's: the nodes cannot tell it from the last writes of a killed run. Comparing keys cannot either, because
- * the keys to write are those whose copied values the source no longer has.
- */
-static void check_target(struct kw_import_job *job) {
-    long long saved_writes = job->writes;
-    if (!kw_import_job_await_target(job) || job->needs_rescan) return;
-    kw_import_update_filled(job);
-    unsigned empty = find_empty(job, job->claimed);
-    job->shares_target = job->writes != saved_writes && empty != job->claimed && kw_import_is_protected(job);
-    empty &= job->filled;
-    if (empty != 0)
-        kw_import_start_again(job, "database %d on %s is empty", __builtin_ctz(empty), job->options->target);
-}
-
-/* A new job must not replace the library of another application, or a resumed one its newer version. */
-static void check_functions(struct kw_import_job *job) {
-    struct kw_str name = {0};
-    unsigned long long saved_libraries = job->libraries;
-    kw_import_note_libraries(job);
-    bool was_emptied = job->needs_rescan && job->libraries == 0;
-    job->shares_target |= job->libraries != saved_libraries && !was_emptied && kw_import_is_protected(job);
-    if (!job->resumed && !job->options->overwrites && kw_import_find_different_library(job, false, &name))
-        kw_import_fail(job,
-                       "Cannot copy the function library '%s', because %s has one with that name and other code. Load "
-                       "the same code on both, or rename one.",
-                       name.data, job->options->target);
-    if (job->shares_target && kw_import_find_different_library(job, true, &name)) (void)kw_import_may_write(job);
-    kw_str_deinit(&name);
-}
-
-/* Saves the state before copying any key, so that a later run accepts the non-empty databases. */
+/* Deletes nothing until the sources have accepted the job as a replica. */
 static void begin(struct kw_import_job *job) {
+    if (!kw_import_check_existing(job) || !kw_import_confirm_deletion(job)) return;
+    if (!kw_import_await_target(job)) return; /* notes the history that the copy starts in */
+    kw_import_report_unclaimed(job);
+    kw_cli_screen_catch_signals();
     for (unsigned i = 0; i < job->count && !kw_import_failed(job); i++) {
         if (!kw_import_feed_open(&job->sources[i]))
             kw_import_fail(job, "Cannot replicate from %s. Check that it is reachable and allows PSYNC and REPLCONF.",
                            job->sources[i].address);
     }
-    await_old_writers(job);
-    if (!kw_import_failed(job)) check_target(job);
-    if (!kw_import_failed(job)) check_functions(job);
+    if (kw_import_failed(job)) return;
+    job->started = true;
+    kw_import_delete_existing(job);
     if (!kw_import_failed(job)) (void)update_mapping(job);
     restart_if_needed(job);
-    job->started = !kw_import_failed(job);
-    kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_FIRST);
     if (!kw_import_failed(job) && job->options->prepare != NULL) job->options->prepare(job);
     kw_import_copy_functions(job);
 }
@@ -214,21 +127,62 @@ static void poll_requests(struct kw_import_job *job) {
     job->is_ready = false;
 }
 
+static void stop_comparing(struct kw_import_job *job) {
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        if (import->phase > KW_IMPORT_FOLLOW) import->phase = KW_IMPORT_FOLLOW;
+    }
+}
+
+/* Starting over would cost a full copy, so the job keeps running if the operator can make another request. */
+static void end_failed_request(struct kw_import_job *job) {
+    if (!kw_import_request_failed(job)) return;
+    if (job->verification.verdict == KW_IMPORT_ABANDONED) stop_comparing(job);
+    if (kw_import_is_unattended(job) && !kw_import_failed(job)) {
+        kw_import_fail(job, "%s", job->request_error);
+    } else if (kw_import_is_unattended(job)) {
+        kw_report_key_error("%s", job->request_error);
+    } else {
+        kw_import_report_failed_request(job);
+        job->request = (struct kw_import_request){0};
+    }
+    job->request_error[0] = '\0';
+}
+
+/* A rejected key is copied again when it changes, so the operator can fix it while the job runs. */
+static bool check_rejected(struct kw_import_job *job) {
+    size_t count = count_rejected(job);
+    if (count > 0 && count != job->reported_rejections) {
+        kw_import_clear_progress();
+        kw_import_report_rejected(job);
+    }
+    job->reported_rejections = count;
+    if (count == 0) return true;
+    job->is_ready = false;
+    kw_import_show_status(job, "Waiting for you to change or delete %zu key%s that cannot be copied.", count,
+                          KW_CLI_PLURAL(count));
+    if (job->request.action != KW_IMPORT_NO_ACTION)
+        kw_import_fail_request(
+            job, "The copy lacks %zu key%s that cannot be copied. The output of the running %s lists them.", count,
+            KW_CLI_PLURAL(count), job->options->noun);
+    return false;
+}
+
 /* Advances the verification of a job that is in sync. Returns true if it allows a cutover. */
 static bool verify(struct kw_import_job *job) {
     const struct kw_import_verification *all = &job->verification;
     bool is_requested = job->request.action == KW_IMPORT_VERIFY;
     bool is_unasked = job->request.action == KW_IMPORT_NO_ACTION;
     if (is_unasked ? job->options->skips_verify : job->request.skips_verify) {
-        for (unsigned i = 0; i < job->count; i++) job->sources[i].phase = KW_IMPORT_FOLLOW;
+        stop_comparing(job);
         if (all->verdict != KW_IMPORT_EQUAL) job->verification.verdict = KW_IMPORT_UNVERIFIED;
         return true;
     }
     if (all->verdict == KW_IMPORT_UNVERIFIED)
-        kw_import_verify_begin(job, is_unasked ? !job->protects_target : !is_requested);
+        kw_import_verify_begin(job, is_unasked ? !job->was_verified : !is_requested);
     if (all->verdict == KW_IMPORT_VERIFYING) {
         if (!kw_import_verify_step(job)) return false;
-        job->protects_target = job->has_differed = all->verdict == KW_IMPORT_DIFFERENT;
+        job->was_verified = true;
+        job->has_differed = all->verdict == KW_IMPORT_DIFFERENT;
         kw_import_clear_progress();
         if (!kw_cli.json) (void)kw_import_verify_report(job, false);
         if (is_unasked && all->verdict == KW_IMPORT_DIFFERENT)
@@ -236,6 +190,7 @@ static bool verify(struct kw_import_job *job) {
                                "over, run this command again on this host with --switch.",
                                job->options->target);
     }
+    if (all->verdict == KW_IMPORT_ABANDONED) return false;
     if (is_requested && (all->verdict == KW_IMPORT_DIFFERENT || kw_import_is_replicated(job, CONFIRM_MS)))
         kw_import_respond(job, kw_import_verify_report);
     return all->verdict == KW_IMPORT_EQUAL;
@@ -243,13 +198,14 @@ static bool verify(struct kw_import_job *job) {
 
 /* Takes the next step of a job that is in sync. Returns how many milliseconds to wait before another one. */
 static unsigned advance(struct kw_import_job *job) {
-    if (job->options->no_follow && !job->options->switches) {
-        job->complete = finish(job);
-        return POLL_MS;
-    }
+    if (!check_rejected(job)) return 0;
     bool was_ready = job->is_ready;
     job->is_ready = verify(job);
     if (!job->is_ready) return 0;
+    if (job->request.action == KW_IMPORT_FINISH) {
+        job->complete = finish(job);
+        return POLL_MS;
+    }
     if (job->request.action != KW_IMPORT_SWITCH) {
         if (!was_ready) kw_import_prompt(job);
         return 0;
@@ -259,22 +215,20 @@ static unsigned advance(struct kw_import_job *job) {
     if (job->request.action != KW_IMPORT_SWITCH || !job->is_ready) return 0;
     kw_import_clear_progress();
     job->complete = job->switched = job->options->cut_over(job);
-    return job->needs_mapping ? POLL_MS : CUTOVER_RETRY_MS;
+    return job->needs_mapping || kw_import_request_failed(job) ? POLL_MS : CUTOVER_RETRY_MS;
 }
 
 void kw_import_job_run(struct kw_import_job *job) {
     KW_ASSERT(job->options->inspect == NULL && !job->started);
     const struct kw_import_options *options = job->options;
     uint64_t tick_ms = 0, retry_at_ms = 0;
-    kw_cli_screen_catch_signals();
     (void)signal(SIGPIPE, SIG_IGN);
-    job->protects_target = job->resumed && !options->may_recopy && !options->overwrites;
-    if (options->switches)
-        job->request = (struct kw_import_request){.action = KW_IMPORT_SWITCH, .skips_verify = options->skips_verify};
-    else if (!options->no_follow)
-        kw_import_requests_open(job);
+    if (kw_import_is_unattended(job))
+        job->request = (struct kw_import_request){.action = options->switches ? KW_IMPORT_SWITCH : KW_IMPORT_FINISH,
+                                                  .skips_verify = options->skips_verify};
+    kw_import_requests_open(job);
     begin(job);
-    for (; is_running(job) && !job->complete; kw_import_follow_failover(job)) {
+    while (is_running(job) && !job->complete) {
         run_round(job);
         if (kw_clock_ms() - tick_ms >= TICK_MS && is_running(job)) {
             tick(job);
@@ -282,41 +236,22 @@ void kw_import_job_run(struct kw_import_job *job) {
         }
         poll_requests(job);
         kw_import_show_progress(job);
-        if (!is_running(job) || !is_in_sync(job)) continue;
-        if (has_rejected_keys(job)) break;
-        if (kw_clock_ms() < retry_at_ms) continue;
-        unsigned wait_ms = advance(job);
-        retry_at_ms = kw_clock_ms() + wait_ms;
-    }
-    bool was_following = job->request.action != KW_IMPORT_SWITCH && !options->no_follow && !kw_import_failed(job);
-    if (was_following && job->verification.verdict != KW_IMPORT_DIFFERENT)
-        job->complete = update_mapping(job) && finish(job);
-    if (job->started && !job->in_doubt && !job->complete) (void)kw_import_check_history(job); /* updates `writes` */
-    kw_import_clear_progress();
-    restart_if_needed(job);
-    if (!job->in_doubt && job->pipeline.count == 0) job->writers.proxy[0] = '\0';
-    if (job->switched)
-        (void)unlink(options->state);
-    else if (kw_import_failed(job))
-        kw_import_state_save(job);
-    else
-        kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_LAST);
-}
-
-bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last) {
-    KW_ASSERT(job->options->inspect != NULL && kw_import_phase_scans(last));
-    unsigned share = job->options->share;
-    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        while (import->phase <= last && !kw_import_failed(job)) {
-            uint64_t begun_us = kw_clock_us();
-            kw_import_scan(import);
-            kw_import_show_progress(job);
-            uint64_t pause_ms = (kw_clock_us() - begun_us) * (100 - share) / share / 1000;
-            if (pause_ms > 0) kw_process_pause_ms(pause_ms < TICK_MS ? (unsigned)pause_ms : TICK_MS);
+        bool in_sync = is_running(job) && !kw_import_request_failed(job) && is_in_sync(job);
+        if (in_sync && kw_import_is_unattended(job) && count_rejected(job) > 0) break;
+        if (in_sync && kw_clock_ms() >= retry_at_ms) {
+            unsigned wait_ms = advance(job);
+            retry_at_ms = kw_clock_ms() + wait_ms;
         }
+        end_failed_request(job);
+        kw_import_reconnect(job);
     }
+    /* Ctrl-C ends a manual cutover, so the exit code tells whether the copy is complete. */
+    enum kw_import_verdict verdict = job->verification.verdict;
+    bool was_following = job->request.action != KW_IMPORT_SWITCH && !options->no_follow && !kw_import_failed(job);
+    if (was_following && verdict != KW_IMPORT_DIFFERENT && verdict != KW_IMPORT_ABANDONED)
+        job->complete = update_mapping(job) && finish(job);
+    if (kw_import_request_failed(job)) kw_import_fail(job, "%s", job->request_error);
     kw_import_clear_progress();
-    return !kw_import_failed(job);
 }
 
 /* ---- Opening and closing */
@@ -353,16 +288,14 @@ static void open_job(struct kw_import_job *job, const struct kw_import_options *
         add_source(job, address);
     else
         add_primaries(job, topology);
-    if (options->inspect == NULL) kw_import_state_open(job);
-    if (!job->resumed) job->needs_rescan = true; /* the first scan needs no explanation */
+    job->needs_rescan = true; /* the first scan needs no explanation */
     for (unsigned i = 0; i < job->count && kw_import_open(&job->sources[i]); i++)
         kw_import_refresh_databases(&job->sources[i]);
 }
 
 static void close_job(struct kw_import_job *job) {
     for (unsigned i = 0; i < job->count; i++) kw_import_close(&job->sources[i]);
-    close_target(job);
-    kw_import_state_close(job);
+    kw_import_disconnect_target(job);
     kw_import_set_clear(&job->tracked);
     kw_free(job->sources);
     kw_free(job->owners);
@@ -370,7 +303,6 @@ static void close_job(struct kw_import_job *job) {
     freeReplyObject(job->reply);
     kw_import_requests_close();
     kw_str_deinit(&job->verification.findings);
-    kw_str_deinit(&job->checkpoint);
     kw_str_deinit(&job->scratch);
     kw_str_deinit(&job->current_name);
 }

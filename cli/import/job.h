@@ -5,7 +5,10 @@
  * A key is *tracked* while its copy is known to equal the original at the offset up to which the stream has been read.
  * The stream's commands are replayed only on tracked keys. Any other key that it names is queued and copied again,
  * which is idempotent. So is a tracked key as soon as anything about it is in doubt. See
- * docs/decisions/0028-import-replay.md. Main thread.
+ * docs/decisions/0028-import-replay.md.
+ *
+ * A job keeps its state only in memory. It starts with an empty target, and cannot be resumed once it has stopped. It
+ * therefore outlives a lost connection and a failed request. Main thread.
  */
 #pragma once
 
@@ -20,9 +23,6 @@
 #include "cluster/family_learning/queue_libraries.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/topology/topology.h"
-
-#define KW_IMPORT_RERUN                                                                                                \
-    "Run the same command again. After a failover or restart, it may ask for --overwrite to copy all keys again."
 
 enum { KW_IMPORT_PAGE = 500, KW_IMPORT_REPLID = 40, KW_IMPORT_UNKNOWN = -1, KW_IMPORT_SHOWN = 200 };
 enum { KW_IMPORT_BATCH_BYTES = 4 * 1024 * 1024 };       /* maximum size of one batch of keys */
@@ -121,9 +121,9 @@ struct kw_import_options {
     const char *target; /* "host:port" */
     bool target_is_proxy;
     const char *not_empty_hint; /* how to proceed if a database of the target has keys; must not destroy them */
-    bool skips_offline;         /* do not wait for an offline replica, or for the proxy of the previous run */
-    bool overwrites;            /* the target may have keys and functions, which are replaced */
-    bool may_recopy;            /* --overwrite: a resumed job may replace any key */
+    bool skips_offline;         /* do not wait for an offline replica */
+    bool overwrites;            /* the target is an outdated copy, whose keys and functions are replaced */
+    bool flushes_target;        /* the operator has asked to empty the job's databases on the target first */
 
     /* With `all_databases`, the mapping must keep the database. Otherwise, only `database` of the source is read. */
     bool all_databases;
@@ -135,20 +135,25 @@ struct kw_import_options {
      */
     bool (*reload_mapping)(struct kw_import_job *job);
 
-    /* Optional. Receives each page of keys instead of copying it. The job then writes nothing, and has no state. */
+    /* Optional. Receives each page of keys instead of copying it. The job then writes nothing. */
     void (*inspect)(struct kw_import_key *const *keys, unsigned count);
-    /* Optional. Runs before the first write, once the state is saved. */
+    /* Optional. Runs before the first key is copied. */
     void (*prepare)(struct kw_import_job *job);
-    /* Runs on request once the copy is verified, and every 10 seconds until it succeeds or fails the job. */
+    /* Runs on request once the copy is verified, and every 10 seconds until it succeeds or fails the request. */
     bool (*cut_over)(struct kw_import_job *job);
     bool switches;     /* the operator has agreed in advance */
-    bool no_follow;    /* without `switches`: stop once the job is in sync */
+    bool no_follow;    /* without `switches`: stop once the copy is verified */
     bool skips_verify; /* cut over without a comparison */
 
-    const char *state; /* path of the state file; NULL saves no progress */
-    const char *scope; /* one word that identifies the mapping; a state file with another one is ignored */
+    const char *scope; /* one word that tells the job from others with the same addresses */
     unsigned share;    /* percentage of a source's time to use */
     bool dry_run;
+};
+
+/* The recent reconnects to one server. */
+struct kw_import_reconnects {
+    unsigned count;
+    uint64_t last_ms;
 };
 
 /* One source: a standalone server, or a primary of a cluster. */
@@ -164,7 +169,7 @@ struct kw_import {
     bool formats_differ;                   /* the target has rejected the source's DUMP format */
 
     bool is_primary;
-    unsigned reconnects; /* to the same process */
+    struct kw_import_reconnects reconnects;
 
     char run_id[KW_IMPORT_REPLID + 1]; /* of the source; a restart invalidates the SCAN cursor */
     char replid[KW_IMPORT_REPLID + 1]; /* replication ID that the offsets refer to, or "" */
@@ -229,13 +234,19 @@ struct kw_import_progress {
     bool showed_status;
 };
 
-/* The connections through which a run writes to a proxy. */
-struct kw_import_writers {
-    char proxy[KW_TOPO_ADDR_SIZE];   /* "" if there are none */
-    long long ids[KW_DATABASES_MAX]; /* client IDs by database, or 0 */
+/* Identifies a connection in the target's CLIENT LIST. A restarted server uses the same IDs again. */
+struct kw_import_writer {
+    long long id; /* 0 if unknown */
+    char address[KW_TOPO_ADDR_SIZE];
 };
 
-enum kw_import_verdict { KW_IMPORT_UNVERIFIED, KW_IMPORT_VERIFYING, KW_IMPORT_EQUAL, KW_IMPORT_DIFFERENT };
+enum kw_import_verdict {
+    KW_IMPORT_UNVERIFIED,
+    KW_IMPORT_VERIFYING,
+    KW_IMPORT_EQUAL,
+    KW_IMPORT_DIFFERENT,
+    KW_IMPORT_ABANDONED, /* the comparison cannot succeed, so only a new request starts another one */
+};
 
 struct kw_import_verification {
     enum kw_import_verdict verdict;
@@ -247,7 +258,12 @@ struct kw_import_verification {
     struct kw_str findings; /* a line for each of the first differences */
 };
 
-enum kw_import_action { KW_IMPORT_NO_ACTION, KW_IMPORT_VERIFY, KW_IMPORT_SWITCH };
+enum kw_import_action {
+    KW_IMPORT_NO_ACTION,
+    KW_IMPORT_VERIFY,
+    KW_IMPORT_SWITCH,
+    KW_IMPORT_FINISH, /* --no-follow */
+};
 
 /* What the operator has asked of a running job. Another process sends these bytes. */
 struct kw_import_request {
@@ -265,50 +281,50 @@ struct kw_import_job {
     redisContext *targets[KW_DATABASES_MAX]; /* owned; by database, opened on first use */
     redisContext *control;                   /* owned; likewise, for commands on the entire target */
     unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
-    unsigned filled;                         /* those of them that should have keys by now */
     unsigned long long history, evicted;     /* sums of the history IDs and evictions of the target's primaries */
-    long long writes;                        /* grows when those primaries write to the copy, and maybe elsewhere */
-    unsigned long long libraries;            /* checksum of the target's functions, as the job last left them */
     unsigned long long mapping;              /* see kw_import_remap() */
-    struct kw_import_writers writers;        /* this run's */
-    struct kw_import_writers old_writers;    /* the previous run's, while their writes may still run */
-    char offline[KW_TOPO_ADDR_SIZE];         /* the offline replica that was last reported, or "" */
+    struct kw_import_writer writers[KW_DATABASES_MAX]; /* of `targets` */
+    struct kw_import_reconnects reconnects;            /* to the target */
+    char offline[KW_TOPO_ADDR_SIZE];                   /* the offline replica that was last reported, or "" */
     struct kw_import_set tracked;
     size_t tracked_kept; /* how many of them were too large to drop when the set was last full */
     struct kw_import_pipeline pipeline;
     struct kw_import_progress progress;
     struct kw_import_verification verification;
     struct kw_import_request request;
-    bool has_differed;        /* the last verdict was KW_IMPORT_DIFFERENT, so no cutover may skip the comparison */
-    bool is_ready;            /* only the operator's request is missing for a cutover */
-    bool is_prompting;        /* the operator may be typing, so the terminal shows no counts */
-    struct kw_str checkpoint; /* the lines of the state file after its header */
+    bool has_differed; /* the last verdict was KW_IMPORT_DIFFERENT, so no cutover may skip the comparison */
+    bool was_verified; /* since all keys were last copied. Only a cutover repairs the differences that appear later. */
+    bool is_ready;     /* only the operator's request is missing for a cutover */
+    bool is_prompting; /* the operator may be typing, so the terminal shows no counts */
     struct kw_str scratch, current_name;
-    redisReply *reply;    /* owned; see kw_import_ask() */
-    FILE *lock;           /* owned; keeps another process from using the state file */
-    bool resumed;         /* a state file was loaded */
-    bool started;         /* copying has begun, so a state file is needed */
-    bool needs_rescan;    /* changes were missed or writes may be lost, so all phases must run again */
-    bool protects_target; /* applications may have moved to the target, so a rescan or repair could undo their writes */
-    bool shares_target;   /* they may have written there since the previous run, so any write could */
-    bool complete;        /* the target and its replicas have every write that preceded the end of the last phase */
-    bool in_doubt;        /* a write that got no reply from its node may still run, so no key may be copied */
+    redisReply *reply;   /* owned; see kw_import_ask() */
+    bool checked_target; /* a database that is claimed from now on must be empty */
+    bool started;        /* the job may have written to the target */
+    bool needs_rescan;   /* changes were missed or writes may be lost, so all phases must run again */
+    bool complete;       /* the target and its replicas have every write that preceded the end of the last phase */
+    bool in_doubt;       /* a write that got no reply from its node may still run, so no key may be copied */
     bool switched;
-    bool source_replaced; /* or restarted, since the previous run, so the target may have the only copy of the data */
-    bool needs_mapping;   /* the sources' key families may have changed since `reload_mapping` last succeeded */
-    bool found_locks;     /* the last cutover was postponed because of a cross-slot transaction */
-    uint64_t deadline_ms; /* while clients are paused: when to stop copying. Otherwise 0. */
-    uint64_t paused_ms;   /* how long the last cutover paused clients */
-    unsigned long long keys; /* for the final report */
-    char rescan_reason[512]; /* follows "because"; "" for the first scan */
-    char error[768];         /* fatal error, or "" */
+    bool needs_mapping;         /* the sources' key families may have changed since `reload_mapping` last succeeded */
+    bool found_locks;           /* the last cutover was postponed because of a cross-slot transaction */
+    uint64_t deadline_ms;       /* while clients are paused: when to stop copying. Otherwise 0. */
+    uint64_t paused_ms;         /* how long the last cutover paused clients */
+    unsigned long long keys;    /* for the final report */
+    char rescan_reason[512];    /* follows "because"; "" for the first scan */
+    size_t reported_rejections; /* the number of rejected keys when they were last listed */
+    char request_error[1024];   /* why the operator's request has failed, or "" */
+    char error[1024];           /* stops the job unless it can reconnect, or "" */
 };
+
+/* Returns true if the command line has set the job's request. Such a job accepts no other, and stops if that fails. */
+static inline bool kw_import_is_unattended(const struct kw_import_job *job) {
+    return job->options->switches || job->options->no_follow;
+}
 
 /* ---- Jobs (job.c) */
 
 /*
- * Loads the state file, connects to the primaries of `topology`, or to the standalone server at `address` if that is
- * NULL, and calls `run`. Returns an enum kw_exit.
+ * Connects to the primaries of `topology`, or to the standalone server at `address` if that is NULL, and calls `run`.
+ * Returns an enum kw_exit.
  */
 int kw_import_job_execute(const struct kw_import_options *options, struct kw_topology *topology, const char *address,
                           int (*run)(struct kw_import_job *job));
@@ -317,10 +333,6 @@ bool kw_import_check_options(const struct kw_import_options *options, struct kw_
 
 /* Copies and shows progress until the job cuts over, fails, is interrupted, or is complete with `no_follow`. */
 void kw_import_job_run(struct kw_import_job *job);
-/* Waits until every primary of the target responds. Returns false after failing the job. */
-bool kw_import_job_await_target(struct kw_import_job *job);
-/* Instead of running the job, passes the keys of each phase up to `last` to `inspect`. False after failing it. */
-bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last);
 
 /* Continues an import as `export --reverse` (export.c), to its source, which accepts `login`. Returns an exit code. */
 int kw_cli_export_reverse(struct kw_cli_context *cli, const struct kw_cli_login *login, unsigned share);
@@ -334,10 +346,17 @@ void kw_import_show_status(struct kw_import_job *job, const char *fmt, ...) KW_P
 void kw_import_clear_progress(void);
 /* Reports the outcome of an import or export. Set the job's `keys` first. Returns an enum kw_exit. */
 int kw_import_job_report(struct kw_import_job *job);
+/* Lists the keys that cannot be copied. */
+void kw_import_report_rejected(const struct kw_import_job *job);
+/* Reports `request_error` of a job that keeps running, also to the process that made the request. */
+void kw_import_report_failed_request(struct kw_import_job *job);
 
 /* ---- The operator's requests (requests.c). A process has one running job at a time. */
 
-/* Passes a verification or cutover to the same job in another process. Returns false if that is not running. */
+/*
+ * If the same job is running in another process, passes a verification or cutover to it, or refuses to start a second
+ * copy. Returns false if the caller must run the command itself.
+ */
 bool kw_import_delegate(const struct kw_import_options *options, int *exit_code);
 void kw_import_requests_open(const struct kw_import_job *job);
 void kw_import_requests_close(void);
@@ -407,11 +426,26 @@ static inline bool kw_import_failed(const struct kw_import_job *job) {
     return job->error[0] != '\0';
 }
 
+/* Sets `request_error`, unless the job has one. The copy is still valid, so the job can continue. Returns false. */
+bool kw_import_fail_request(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
+
+static inline bool kw_import_request_failed(const struct kw_import_job *job) {
+    return job->request_error[0] != '\0';
+}
+
+/* Sets `needs_rescan` and `rescan_reason`. Fails a job that writes nothing instead. */
+void kw_import_start_again(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
+
 /* These return a borrowed connection, or NULL after failing the job. */
 redisContext *kw_import_source_link(struct kw_import *import, unsigned database);
-/* Claims the database on first use, which requires it to be empty. */
+/* Claims the database on first use. */
 redisContext *kw_import_target_link(struct kw_import_job *job, unsigned database);
 redisContext *kw_import_control_link(struct kw_import_job *job);
+/* These take a database that is open in `targets`. After failing the job, they return 0 and false. */
+long long kw_import_count_keys(struct kw_import_job *job, unsigned database);
+bool kw_import_check_empty(struct kw_import_job *job, unsigned database);
+/* Closes all connections to the target. The `to` of all keys becomes invalid. */
+void kw_import_disconnect_target(struct kw_import_job *job);
 
 /* Waits until `link` is readable, and shows that if it takes long. Returns false after failing the job. */
 bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *address);
@@ -434,15 +468,10 @@ const char *kw_import_source_info(struct kw_import *import, const char *section)
 /* Takes that reply from the job, so that it outlives the next command. The caller frees it. */
 redisReply *kw_import_keep(struct kw_import_job *job, const redisReply *reply);
 
-/* Returns the server's 'min-replicas-to-write' if a cutover has made it read-only, or else 0. */
-long long kw_import_read_only_value(redisContext *link);
-
 /* Returns the bit mask of the databases below 16 that have keys, from the reply to INFO keyspace. */
 unsigned kw_import_parse_databases(const char *info);
 /* Refreshes the source's `keys`, `databases` and `highest`. */
 void kw_import_read_databases(struct kw_import *import);
-/* With `all_databases`, removes the databases that are empty on all sources from `filled`. */
-void kw_import_update_filled(struct kw_import_job *job);
 /* Refreshes the source's `keys`. With `all_databases`, also claims each database that has keys. */
 void kw_import_refresh_databases(struct kw_import *import);
 
@@ -494,7 +523,7 @@ static inline struct kw_import_key *kw_import_tracked(const struct kw_import_key
 
 /*
  * Gives the job's keys their names under a new mapping. No write may be in flight. `mapping` identifies the part whose
- * changes can give a name another meaning. If that differs, also from the previous run's, all keys are copied again.
+ * changes can give a name another meaning. If that differs, all keys are copied again.
  */
 void kw_import_remap(struct kw_import_job *job, unsigned long long mapping);
 
@@ -509,15 +538,17 @@ void kw_import_phase_begin(struct kw_import *import, enum kw_import_phase phase)
 void kw_import_restart(struct kw_import *import);
 /* Processes one page of the current phase, which must be one that scans. */
 void kw_import_scan(struct kw_import *import);
+/* Instead of running the job, passes the keys of each phase up to `last` to `inspect`. False after failing it. */
+bool kw_import_inspect_all(struct kw_import_job *job, enum kw_import_phase last);
 /* Copies a page of `changed`. */
 void kw_import_copy_changes(struct kw_import *import);
 /* Returns true if every write that was made before the last phase finished has been sent to the target. */
 bool kw_import_is_in_sync(struct kw_import *import);
 
-/* ---- Failovers of a source cluster (failover.c) */
+/* ---- Lost connections and failovers (reconnect.c) */
 
-/* If the job has failed and lost a source, waits for that shard's primary and clears the error. */
-void kw_import_follow_failover(struct kw_import_job *job);
+/* If the job has failed and lost its target or a source, waits for that server or its successor. Clears the error. */
+void kw_import_reconnect(struct kw_import_job *job);
 
 /* ---- Replication stream (psync_stream.c). No connection to a source may have replies pending. */
 
@@ -555,19 +586,26 @@ void kw_import_charge(struct kw_import *import, uint64_t begun_us);
 /* Copies up to KW_IMPORT_PAGE borrowed keys and tracks them. Queues those that fail temporarily. */
 void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count);
 
-/* ---- The target (write_to_target.c) */
+/* ---- The keys that the target has before the job (existing_keys.c). These may fail the job. */
 
-/* Returns true if the target may have newer data, and the operator has not allowed replacing it. */
-bool kw_import_is_protected(const struct kw_import_job *job);
-/* Call it before each write to the target. Returns false after failing the job if that could replace newer data. */
-bool kw_import_may_write(struct kw_import_job *job);
+/* Returns false if the job must not write to its claimed databases. Changes nothing, except for `checked_target`. */
+bool kw_import_check_existing(struct kw_import_job *job);
+/* With `flushes_target`, lists what would be deleted. Unless it is a dry run, also asks for a confirmation. */
+bool kw_import_confirm_deletion(struct kw_import_job *job);
+/* With `flushes_target`, empties the claimed databases. */
+void kw_import_delete_existing(struct kw_import_job *job);
+/* Warns of the other databases with keys, if the job would have copied them. */
+void kw_import_report_unclaimed(struct kw_import_job *job);
+
+/* ---- Writing to the target (write_to_target.c) */
+
 /* Queues one command in RESP for the key's copy. It may flush, unless another write must follow this `kind`. */
 void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len);
 /* Waits for the replies to all writes. Call it before sending anything else on one of the job's `targets`. */
 void kw_import_flush(struct kw_import_job *job);
 
-/* Sets `needs_rescan` and `rescan_reason`. Fails a job that writes nothing instead. */
-void kw_import_start_again(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
+/* Waits until every primary of the target responds. Returns false after failing the job. */
+bool kw_import_await_target(struct kw_import_job *job);
 /* Sets `needs_rescan` if the target may have lost writes. Returns false if that, or its state, is unknown. */
 bool kw_import_check_history(struct kw_import_job *job);
 /* Waits up to `ms` until the target's replicas have every write, but not for an offline one. True if they all do. */
@@ -575,14 +613,15 @@ bool kw_import_is_replicated(struct kw_import_job *job, unsigned ms);
 /* Does the same after copying the functions. */
 bool kw_import_confirm(struct kw_import_job *job, unsigned ms);
 
-/* These check once whether writes without a reply can still run, and show what to wait for. True if none can. */
+/* Checks once whether writes without a reply can still run, and shows what to wait for. True if none can. */
 bool kw_import_resolve_doubt(struct kw_import_job *job);
-bool kw_import_close_old_writers(struct kw_import_job *job);
 
-/* Updates `libraries`. Call it after changing a library on the target. */
-void kw_import_note_libraries(struct kw_import_job *job);
+/* ---- Function libraries (functions.c) */
+
 /* Loads the sources' function libraries on the target, if they have changed. */
 void kw_import_copy_functions(struct kw_import_job *job);
+/* Replays FUNCTION DELETE. */
+void kw_import_delete_library(struct kw_import_job *job, const char *name);
 /* Appends the name of a library that has other code on the target or, with `or_missing`, is missing. True if found. */
 bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing, struct kw_str *name);
 
@@ -590,35 +629,22 @@ bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing
 
 /*
  * Pauses writes on all sources, copies the remaining changes, and makes the sources read-only. The optional `check`
- * runs during the pause, and prevents the cutover by failing the job. Returns false if the sources are as writable as
- * before. The job has then failed if a retry cannot help.
+ * runs during the pause, and prevents the cutover by failing the request. Returns false if the sources are as writable
+ * as before. The request has then failed if a retry cannot help.
  */
 bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job));
 /* After a cutover, prints that the sources are read-only, and how to undo that. */
 void kw_import_switch_report(const struct kw_import_job *job);
 
+/* Returns the server's 'min-replicas-to-write' if a cutover has made it read-only, or else 0. */
+long long kw_import_read_only_value(redisContext *link);
+/* Appends the command that makes a source with that value writable again. */
+void kw_import_format_undo(const struct kw_import *import, long long read_only_value, struct kw_str *out);
 /* Undoes an earlier cutover from the job's target, if there was one. May fail the job. */
 void kw_import_make_target_writable(struct kw_import_job *job);
 
 /* Returns true if a cross-slot transaction has locks on a source. */
 bool kw_import_has_locks(struct kw_import_job *job);
 
-/* Fails the job unless its sources still own all slots. */
+/* Fails the request unless the job's sources still own all slots. */
 bool kw_import_check_slots(struct kw_import_job *job);
-
-/* ---- State file (checkpoint.c) */
-
-/* Locks the file, and loads it if it has the job's scope. May fail the job. */
-void kw_import_state_open(struct kw_import_job *job);
-void kw_import_state_close(struct kw_import_job *job);
-/* Saves the claimed databases with the previous checkpoint. */
-void kw_import_state_save(struct kw_import_job *job);
-
-enum kw_import_checkpoint {
-    KW_IMPORT_CHECKPOINT_FIRST,    /* must precede the writes of a run, or of a rescan */
-    KW_IMPORT_CHECKPOINT_PERIODIC, /* is skipped while very many keys are queued */
-    KW_IMPORT_CHECKPOINT_LAST,     /* includes the tracked keys, so no write may follow */
-};
-
-/* Saves the job's position. No key may be in the middle of its copy. Does nothing if the job has failed. */
-void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkpoint kind);

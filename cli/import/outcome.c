@@ -16,8 +16,30 @@ static void report_keys(const struct kw_import *import) {
         kw_report_key_error("Cannot copy key %s: %s", kw_import_key_format(key, shown), key->reason);
     if (rejected > 0)
         kw_report_error("The %s lacks %zu key%s of %s. Change or delete each of them on the source, or use a server "
-                        "version that supports it. Then run the same command again.",
+                        "version that supports it.",
                         noun, rejected, KW_CLI_PLURAL(rejected), import->address);
+}
+
+void kw_import_report_rejected(const struct kw_import_job *job) {
+    for (unsigned i = 0; i < job->count; i++) report_keys(&job->sources[i]);
+}
+
+static int report_failed_request(const struct kw_import_job *job, bool json) {
+    if (json) {
+        kw_cli_json_print(json_pack("{ss sb}", "error", job->request_error, "switched", false));
+        return KW_EXIT_FAILED;
+    }
+    kw_report_key_error("%s", job->request_error);
+    kw_report_error("The %s has not cut over, and is still copying changes. To try again, run it again with --switch "
+                    "on the same host.",
+                    job->options->noun);
+    return KW_EXIT_FAILED;
+}
+
+void kw_import_report_failed_request(struct kw_import_job *job) {
+    kw_import_clear_progress();
+    (void)report_failed_request(job, false);
+    kw_import_respond(job, report_failed_request);
 }
 
 static json_t *databases_json(const struct kw_import_job *job) {
@@ -41,8 +63,8 @@ static int report(const struct kw_import_job *job, bool json) {
     unsigned long long keys = job->keys, copied = 0, rejected = 0;
     const struct kw_import_options *options = job->options;
     if (kw_import_failed(job)) kw_report_error("%s", job->error);
+    kw_import_report_rejected(job);
     for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        report_keys(import);
         copied += import->copied;
         rejected += import->rejected.table.count;
     }
@@ -57,11 +79,12 @@ static int report(const struct kw_import_job *job, bool json) {
             (void)printf(". Point your clients at %s%s.\n", options->target_is_proxy ? "a proxy, such as " : "",
                          options->target);
         else
-            (void)puts(". Until your clients move, run the same command again to copy later changes, or add --switch "
-                       "to cut over.");
-    } else if (!failed) {
-        (void)printf("The %s is incomplete. Run the same command again to resume.\n", options->noun);
+            (void)printf(". The %s has stopped, so later changes are not copied.\n", options->noun);
     }
+    if (!complete && !job->switched && job->started)
+        kw_report_error("The %s is incomplete, and cannot be resumed. To start over, run the same command with "
+                        "--flush-target, which deletes the copy on %s.",
+                        options->noun, options->target);
     if (!json) kw_import_switch_report(job);
     return complete ? KW_EXIT_OK : KW_EXIT_FAILED;
 }

@@ -5,8 +5,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/clock.h"
+#include "cli/lib/process.h"
 #include "cluster/catalog/command.h"
 #include "cluster/redis_reply.h"
+
+enum { PAUSE_MAX_MS = 1000 }; /* between two pages */
 
 /* ---- Connections */
 
@@ -26,17 +30,11 @@ static void learn_commands(struct kw_import *import) {
 
 bool kw_import_open(struct kw_import *import) {
     const struct kw_import_options *options = import->job->options;
-    char run_id[KW_IMPORT_REPLID + 1] = "";
     import->source = kw_import_source_link(import, options->database);
     if (import->source == NULL) return false;
     const char *info = kw_import_source_info(import, "server");
-    kw_redis_info_text(info, "run_id", run_id, sizeof(run_id));
+    kw_redis_info_text(info, "run_id", import->run_id, sizeof(import->run_id));
     import->expires_at = kw_redis_info_number(info, "redis_version") >= 7;
-    if (strcmp(run_id, import->run_id) != 0)
-        kw_import_start_again(import->job, "%s %s since the previous run", import->address,
-                              import->run_id[0] != '\0' ? "has restarted" : "has become a primary");
-    import->job->source_replaced |= import->run_id[0] != '\0' && strcmp(run_id, import->run_id) != 0;
-    memcpy(import->run_id, run_id, sizeof(run_id));
     learn_commands(import);
     return true;
 }
@@ -112,7 +110,7 @@ static struct kw_import_key *find_original(struct kw_import *import, unsigned da
     struct kw_import_job *job = import->job;
     struct kw_import_key *key = kw_import_key_of_copy(job, database, copy);
     if (key == NULL && import->phase == KW_IMPORT_SWEEP &&
-        !job->options->to_source(&(unsigned){database}, copy, &job->scratch) && kw_import_may_write(job)) {
+        !job->options->to_source(&(unsigned){database}, copy, &job->scratch)) {
         const redisReply *reply = kw_import_ask_target(job, job->targets[database], "UNLINK %b", copy.data, copy.len);
         if (kw_redis_is(reply, REDIS_REPLY_ERROR))
             kw_import_fail(job, "Cannot delete a key on %s: %s", job->options->target, reply->str);
@@ -165,8 +163,7 @@ static void scan_page(struct kw_import *import) {
         kw_import_keep(job, kw_import_ask(job, link, address, "SCAN %s COUNT %d", import->cursor, KW_IMPORT_PAGE));
     const redisReply *names = kw_redis_at(reply, 1);
     if (names == NULL)
-        kw_import_fail(job, "Cannot scan the keys on %s (%s). Run the same command again to resume.", address,
-                       kw_redis_error(reply, "no response"));
+        kw_import_fail(job, "Cannot scan the keys on %s (%s).", address, kw_redis_error(reply, "no response"));
     for (size_t at = 0; names != NULL && at < names->elements && !kw_import_failed(job); at += KW_IMPORT_PAGE)
         process_page(import, names->element + at, names->elements - at);
     if (!kw_import_failed(job)) {
@@ -184,6 +181,22 @@ void kw_import_scan(struct kw_import *import) {
         scan_page(import);
     else
         kw_import_phase_begin(import, import->phase + 1);
+}
+
+bool kw_import_inspect_all(struct kw_import_job *job, enum kw_import_phase last) {
+    KW_ASSERT(job->options->inspect != NULL && kw_import_phase_scans(last));
+    unsigned share = job->options->share;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        while (import->phase <= last && !kw_import_failed(job)) {
+            uint64_t begun_us = kw_clock_us();
+            kw_import_scan(import);
+            kw_import_show_progress(job);
+            uint64_t pause_ms = (kw_clock_us() - begun_us) * (100 - share) / share / 1000;
+            if (pause_ms > 0) kw_process_pause_ms(pause_ms < PAUSE_MAX_MS ? (unsigned)pause_ms : PAUSE_MAX_MS);
+        }
+    }
+    kw_import_clear_progress();
+    return !kw_import_failed(job);
 }
 
 /* ---- Changes */

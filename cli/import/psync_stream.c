@@ -6,7 +6,7 @@
  * The source takes the job for a replica, although it can never be promoted. The job therefore acknowledges no write,
  * hides from Sentinel, and disconnects when the source would wait for it or rely on it.
  *
- * If the backlog overflows or the source restarts, changes are missed, and `needs_rescan` restarts the job.
+ * If the backlog overflows, changes are missed, and `needs_rescan` restarts the job.
  */
 #include <poll.h>
 #include <stdlib.h>
@@ -40,12 +40,11 @@ static bool parse_offset(struct kw_import *import, const redisReply *info) {
     /* The offset belongs to another history. PSYNC finds out whether that continues the stream. */
     if (!kw_redis_info_is(text, "master_replid", import->replid)) feed_close(import);
     if (text[0] != '\0' && !import->is_primary && import->job->topology != NULL)
-        return kw_import_fail(import->job, "The %s stopped because %s is no longer a primary. " KW_IMPORT_RERUN,
+        return kw_import_fail(import->job, "The %s stopped because %s is no longer a primary.",
                               import->job->options->noun, import->address);
     if (text[0] != '\0') return true;
-    return kw_import_fail(import->job,
-                          "Cannot read the replication offset of %s (%s). Run the same command again to resume.",
-                          import->address, kw_redis_error(info, "no response"));
+    return kw_import_fail(import->job, "Cannot read the replication offset of %s (%s).", import->address,
+                          kw_redis_error(info, "no response"));
 }
 
 bool kw_import_read_offset(struct kw_import *import) {
@@ -203,9 +202,8 @@ bool kw_import_feed_open(struct kw_import *import) {
 /* A server waits for its replicas before it saves and exits. */
 static bool check_shutdown(struct kw_import *import) {
     return kw_redis_info_find(kw_import_source_info(import, "server"), "shutdown_in_milliseconds") == NULL ||
-           kw_import_fail(import->job,
-                          "The %s stopped because %s is shutting down. Run the same command again once it is back.",
-                          import->job->options->noun, import->address);
+           kw_import_fail(import->job, "The %s stopped because %s is shutting down.", import->job->options->noun,
+                          import->address);
 }
 
 /* 'min-replicas-to-write' counts every connection that sends heartbeats, whatever their offset. */
@@ -218,12 +216,10 @@ static bool check_min_replicas(struct kw_import *import) {
     const redisReply *reply = kw_import_ask_source(import, import->source, "CONFIG GET min-replicas-to-write");
     long long required = kw_redis_len(reply) == 2 ? strtoll(kw_redis_string(reply->element[1]), NULL, 10) : 1;
     if (good < required || good - node.followers >= required) return true;
-    return kw_import_fail(
-        import->job,
-        "The %s stopped because %s has too few replicas for its 'min-replicas-to-write', and would "
-        "accept writes by counting this command as one. Restore its replicas or lower the setting, then "
-        "run the same command again.",
-        import->job->options->noun, import->address);
+    return kw_import_fail(import->job,
+                          "The %s stopped because %s has too few replicas for its 'min-replicas-to-write', and would "
+                          "accept writes by counting this command as one. Restore its replicas or lower the setting.",
+                          import->job->options->noun, import->address);
 }
 
 static void watch_source(struct kw_import *import) {
@@ -333,8 +329,7 @@ bool kw_import_feed_advance(struct kw_import *import, unsigned long long offset)
     struct kw_import_job *job = import->job;
     while ((import->feed == NULL || import->offset < offset) && !kw_import_failed(job) && !job->needs_rescan) {
         if (!resume(import, offset)) {
-            if (kw_cli_screen_interrupted())
-                kw_import_fail(job, "Cannot replicate from %s. Run the same command again to resume.", import->address);
+            if (kw_cli_screen_interrupted()) kw_import_fail(job, "Cannot replicate from %s.", import->address);
         } else if (import->offset < offset && kw_import_wait(job, import->feed, import->address)) {
             receive(import, offset);
         }

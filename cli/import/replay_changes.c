@@ -320,18 +320,6 @@ static void apply_to_keys(struct kw_import *import, int database, const struct k
         rescan_after(import, &argv[0]);
 }
 
-/* Libraries that the sources still have are loaded again before the job finishes. `name` ends with a NUL. */
-static void delete_library(struct kw_import_job *job, const char *name) {
-    if (kw_library_is_internal(name) || !kw_import_may_write(job)) return;
-    const redisReply *reply = kw_import_ask_control(job, "FUNCTION DELETE %s", name);
-    const char *error = kw_redis_error(reply, NULL);
-    if (error != NULL && strstr(error, "not found") == NULL)
-        kw_import_fail(job, "Cannot delete the function library '%s' on %s (%s). Run the same command again to resume.",
-                       name, job->options->target, error);
-    for (unsigned i = 0; i < job->count; i++) job->sources[i].functions = 0;
-    kw_import_note_libraries(job);
-}
-
 static void apply(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
     const struct kw_import_options *options = import->job->options;
     long long number;
@@ -342,7 +330,7 @@ static void apply(struct kw_import *import, const struct kw_arg *argv, size_t ar
     } else if (is_one_of(&argv[0], "flushall swapdb") || (ours && kw_arg_is(&argv[0], "flushdb"))) {
         rescan_after(import, &argv[0]);
     } else if (argc == 3 && kw_arg_is(&argv[0], "function") && kw_arg_is(&argv[1], "delete")) {
-        delete_library(import->job, argv[2].data);
+        kw_import_delete_library(import->job, argv[2].data);
     } else if (kw_arg_is(&argv[0], "function") && options->reload_mapping != NULL) {
         import->job->needs_mapping |= kw_starts_with(argv[argc - 1].data, argv[argc - 1].len, FAMILIES_CODE);
     } else if (kw_arg_is(&argv[0], "move") || (kw_arg_is(&argv[0], "copy") && has_option(argv, argc, 3, "db"))) {

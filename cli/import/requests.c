@@ -18,6 +18,7 @@
 #include "base/digest.h"
 #include "base/random.h"
 #include "cli/import/job.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 
@@ -122,7 +123,16 @@ bool kw_import_delegate(const struct kw_import_options *options, int *exit_code)
     bool verifies = options->inspect != NULL;
     struct kw_import_request request = {verifies ? KW_IMPORT_VERIFY : KW_IMPORT_SWITCH, kw_cli.json, kw_cli.force,
                                         options->skips_offline, options->skips_verify};
-    int fd = (verifies || options->switches) && !options->dry_run ? connect_to_job(options) : -1;
+    int fd = options->dry_run ? -1 : connect_to_job(options);
+    if (fd >= 0 && !verifies && !options->switches) {
+        /* Two jobs would replay each command twice. */
+        close_fd(&fd);
+        kw_report_error("The same %s is already running on this host, so nothing was changed. To cut over, add "
+                        "--switch. To start over, stop it first.",
+                        options->noun);
+        *exit_code = KW_EXIT_FAILED;
+        return true;
+    }
     if (fd < 0 || send(fd, &request, sizeof(request), MSG_NOSIGNAL) != sizeof(request)) {
         close_fd(&fd);
         return false;
@@ -150,8 +160,9 @@ void kw_import_requests_open(const struct kw_import_job *job) {
     kw_random_hex(name + KW_SHA1_HEX, sizeof(name) - KW_SHA1_HEX);
     listener = open_socket(name, true);
     if (listener < 0)
-        kw_report_error("Warning: Cannot listen for requests (%s). Stop this command before you run it with --switch.",
-                        strerror(errno));
+        kw_report_error(
+            "Warning: Cannot listen for requests (%s). Another command cannot ask this one to verify or cut over.",
+            strerror(errno));
 }
 
 void kw_import_requests_close(void) {
@@ -159,27 +170,46 @@ void kw_import_requests_close(void) {
     close_fd(&requester);
 }
 
+/* Sets `requester` and returns true if another process is waiting for a request. */
+static bool accept_request(struct kw_import_request *request) {
+    if (listener >= 0) requester = accept4(listener, NULL, NULL, SOCK_CLOEXEC);
+    if (requester >= 0 && is_trusted(requester) && is_readable(requester, REQUEST_MS) &&
+        read(requester, request, sizeof(*request)) == sizeof(*request) && !is_readable(requester, 0))
+        return true;
+    close_fd(&requester);
+    return false;
+}
+
+static int report_unattended(const struct kw_import_job *job, bool json) {
+    if (json) kw_cli_json_print(json_pack("{ss}", "error", "The running command accepts no requests."));
+    return KW_FAIL(KW_EXIT_FAILED,
+                   "The running %s was started with %s, so it accepts no requests. Wait for it to finish.",
+                   job->options->noun, job->options->switches ? "--switch" : "--no-follow");
+}
+
+static void refuse_request(struct kw_import_job *job) {
+    struct kw_import_request own = job->request;
+    if (accept_request(&job->request)) kw_import_respond(job, report_unattended);
+    job->request = own;
+}
+
 bool kw_import_requests_poll(struct kw_import_job *job) {
     struct kw_import_request request = {.action = KW_IMPORT_SWITCH};
+    if (kw_import_is_unattended(job)) {
+        refuse_request(job);
+        return false;
+    }
     if (requester >= 0 && is_readable(requester, 0)) {
         kw_import_clear_progress();
         kw_report_progress("The request was canceled. Still copying changes.");
-        if (job->verification.verdict == KW_IMPORT_VERIFYING && job->verification.repairs) {
+        if (job->verification.verdict == KW_IMPORT_VERIFYING && job->verification.repairs)
             job->verification.verdict = KW_IMPORT_UNVERIFIED; /* the next comparison only reports differences */
-            job->protects_target = true;
-        }
         close_fd(&requester);
         job->request = (struct kw_import_request){0};
     }
     if (job->request.action != KW_IMPORT_NO_ACTION) return false;
-    if (!job->is_prompting || !was_typed("switch", &request.skips_verify, 0)) {
-        if (listener >= 0) requester = accept4(listener, NULL, NULL, SOCK_CLOEXEC);
-        if (requester < 0 || !is_trusted(requester) || !is_readable(requester, REQUEST_MS) ||
-            read(requester, &request, sizeof(request)) != sizeof(request) || is_readable(requester, 0)) {
-            close_fd(&requester);
-            return false;
-        }
-    }
+    bool is_typed = job->is_prompting && was_typed("switch", &request.skips_verify, 0);
+    if (!is_typed && !accept_request(&request)) return false;
     job->request = request;
     return true;
 }

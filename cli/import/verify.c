@@ -44,6 +44,13 @@ static void keep(struct kw_import_set *set, const struct kw_import_key *key) {
     own->recheck_ms = kw_clock_ms() + RECHECK_MS;
 }
 
+/* The operator has been told why, and may now cut over without a comparison. */
+static void abandon(struct kw_import_job *job) {
+    KW_ASSERT(kw_import_request_failed(job));
+    job->verification.verdict = KW_IMPORT_ABANDONED;
+    job->has_differed = false;
+}
+
 /* Handles a mismatch in a running job. Returns true if the key must be compared again. */
 static bool judge(struct kw_import_key *key) {
     struct kw_import_job *job = key->source->job;
@@ -60,12 +67,13 @@ static bool judge(struct kw_import_key *key) {
     if (key->mismatches == 2) record_difference(key);
     if (!job->verification.repairs) return false;
     kw_import_invalidate(key, false);
-    if (key->mismatches == MISMATCHES_MAX)
-        kw_import_fail(job,
-                       "Cannot verify key %s: %s, even after a new copy. The %s stopped without cutting over. Check "
-                       "that no client writes to %s. To accept the difference, add --skip-verify.",
-                       kw_import_key_format(key, name), key->mismatch, job->options->noun, job->options->target);
-    return true;
+    if (key->mismatches < MISMATCHES_MAX) return true;
+    kw_import_fail_request(job,
+                           "Cannot verify key %s: %s, even after a new copy. Check that no client writes to %s. To "
+                           "accept the difference, add --skip-verify.",
+                           kw_import_key_format(key, name), key->mismatch, job->options->target);
+    abandon(job);
+    return false;
 }
 
 static void compare(kw_import_compare_fn *function, struct kw_import_key *const *keys, unsigned count) {
@@ -133,11 +141,12 @@ static void compare_busy_during_pause(struct kw_import_job *job) {
 
 static void check_read_from(struct kw_import_job *job) {
     const redisReply *reply = kw_import_ask_control(job, "CONFIG GET read-from");
-    if (kw_redis_len(reply) == 2 && !kw_redis_text_is(reply->element[1], "primary"))
-        kw_import_fail(job,
-                       "Cannot verify the copy, because %s reads from replicas, which lag. Run `CONFIG SET read-from "
-                       "primary` there, then run the same command again.",
-                       job->options->target);
+    if (kw_redis_len(reply) != 2 || kw_redis_text_is(reply->element[1], "primary")) return;
+    kw_import_fail_request(
+        job,
+        "Cannot verify the copy, because %s reads from replicas, which lag. Run `CONFIG SET read-from primary` there.",
+        job->options->target);
+    abandon(job);
 }
 
 void kw_import_verify_begin(struct kw_import_job *job, bool repairs) {
@@ -204,6 +213,9 @@ int kw_import_verify_report(const struct kw_import_job *job, bool json) {
         kw_report_error("Cannot compare %llu constantly changing key%s, so the copy is not verified. Allow CLIENT "
                         "PAUSE on the source, or stop the clients that write to it.",
                         busy, KW_CLI_PLURAL(busy));
+    else if (same && busy > 0 && job->request.action == KW_IMPORT_FINISH)
+        (void)printf("No differences found, but %llu constantly changing key%s could not be compared.\n", busy,
+                     KW_CLI_PLURAL(busy));
     else if (same && busy > 0)
         (void)printf(
             "No differences found. The cutover will also compare %llu key%s that the %s is constantly copying again.\n",
@@ -228,7 +240,7 @@ bool kw_import_verify_busy(struct kw_import_job *job) {
         (void)recheck(job, &import->busy, import->busy.table.count, kw_import_verify_page);
         same = same && import->busy.first == NULL && import->changed.first == NULL;
     }
-    return same;
+    return same && !kw_import_request_failed(job);
 }
 
 /* Before the pause, a key in doubt can wait. A new copy adds the key to the set again. */
@@ -286,9 +298,9 @@ static void recheck_while_shrinking(struct kw_import_job *job, unsigned rounds) 
 int kw_import_verify(struct kw_import_job *job) {
     KW_ASSERT(job->options->inspect == kw_import_verify_page);
     await_mapping(job);
-    if (kw_import_job_await_target(job)) job->needs_rescan = false; /* from now on, it means a loss of writes */
+    if (kw_import_await_target(job)) job->needs_rescan = false; /* from now on, it means a loss of writes */
     kw_import_verify_begin(job, false);
-    bool followed = kw_import_job_scan(job, KW_IMPORT_COMPARE_SWEEP) && is_followed(job->sources);
+    bool followed = kw_import_inspect_all(job, KW_IMPORT_COMPARE_SWEEP) && is_followed(job->sources);
     recheck_while_shrinking(job, followed ? RECHECKS_IF_FOLLOWED : RECHECKS);
     await_mapping(job);
     for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {

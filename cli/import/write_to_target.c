@@ -7,28 +7,24 @@
  * A primary that fails over or restarts gets a new replication ID, and may lack any recent write. The job then starts
  * again. As long as the IDs stay the same, the primaries have every write that they have acknowledged.
  *
- * A write that has timed out, or whose run was killed, may still be on its way to a node. No key is copied until the
- * proxy has no such write left, because it could otherwise run on top of the newer copy.
+ * A write that has timed out, or whose connection was lost, may still be on its way to a node. No key is copied until
+ * the proxy has no such write left, because it could otherwise run on top of the newer copy.
  */
-#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/hash.h"
-#include "cli/connect/link.h"
 #include "cli/import/job.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
-#include "cluster/catalog/command.h"
+#include "cli/lib/screen.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
-#include "lua/library/library.h"
 
 enum { PIPELINE_BYTES = 1024 * 1024, EXPIRY_MARGIN_MS = 100, WAIT_MS = 10, HISTORY_DIGITS = 15 };
-enum { OLD_PROXY_TIMEOUT_MS = 5000 };
+enum { START_MS = 30000, START_POLL_MS = 20 };
 enum { WRITES_PER_MOVE = 4 }; /* a pop and a push, each with a probe */
 
 static bool skips_offline(const struct kw_import_job *job) {
@@ -37,30 +33,9 @@ static bool skips_offline(const struct kw_import_job *job) {
 
 /* ---- Writes */
 
-/* With --switch, the operator states that the applications still use the source. */
-bool kw_import_is_protected(const struct kw_import_job *job) {
-    bool trusts_source = job->options->may_recopy || job->options->overwrites ||
-                         (job->request.action == KW_IMPORT_SWITCH && !job->source_replaced);
-    return job->protects_target && !trusts_source;
-}
-
-bool kw_import_may_write(struct kw_import_job *job) {
-    job->shares_target = job->shares_target && kw_import_is_protected(job);
-    if (!job->shares_target) return true;
-    kw_import_start_again(job, "a write was skipped"); /* in case a failover clears the error */
-    return kw_import_fail(
-        job,
-        "Cannot resume the %s: %s has received writes that may be an application's. Nothing was copied, because that "
-        "could replace newer data. An abrupt stop, a slot or family move, or another database can also be the cause. "
-        "Check the configuration of the applications that use this data. If none has ever been pointed at the copy, "
-        "add --overwrite. Otherwise, do not resume, and run `keyway-cli %s verify` to see which keys differ.",
-        job->options->noun, job->options->target, job->options->noun);
-}
-
 void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len) {
     struct kw_import_pipeline *pipeline = &key->source->job->pipeline;
     KW_ASSERT(pipeline->count < KW_IMPORT_PIPELINE && len > 0);
-    if (!kw_import_may_write(key->source->job)) return;
     if (pipeline->count == 0) pipeline->begun_ms = kw_clock_ms();
     struct kw_import_write *write = &pipeline->writes[pipeline->count++];
     *write = (struct kw_import_write){.key = key,
@@ -69,7 +44,6 @@ void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, 
                                       .lacks_element = kind == KW_IMPORT_WRITE_PUSH,
                                       .is_late = kw_import_is_late(key->source)};
     key->writes++;
-    key->source->job->filled |= 1U << key->into;
     key->is_blocked = key->is_blocked || write->lacks_element;
     if (key->is_blocked)
         kw_str_append(&write->held, command, len);
@@ -154,38 +128,15 @@ void kw_import_flush(struct kw_import_job *job) {
 
 /* ---- Writes without a reply */
 
-static bool has_no_orphans(const redisReply *info) {
-    return kw_redis_info_is(kw_redis_string(info), "requests_orphaned", "0");
-}
-
 bool kw_import_resolve_doubt(struct kw_import_job *job) {
     if (!job->in_doubt) return true;
-    job->in_doubt = !has_no_orphans(kw_import_ask_control(job, "INFO keyway"));
+    /* The proxy may not have read the writes of a lost connection yet, so it must close that connection first. */
+    if (kw_import_failed(job)) return false;
+    const char *info = kw_redis_string(kw_import_ask_control(job, "INFO keyway"));
+    job->in_doubt = !kw_redis_info_is(info, "requests_orphaned", "0");
     if (job->in_doubt && !kw_import_failed(job))
         kw_import_show_status(job, "Waiting for the nodes to finish the writes that have timed out.");
     return !job->in_doubt;
-}
-
-/* The proxy may not have read all of their commands yet. Closing a connection discards those. */
-bool kw_import_close_old_writers(struct kw_import_job *job) {
-    const struct kw_import_writers *old = &job->old_writers;
-    char error[256] = "its nodes have not responded yet";
-    if (old->proxy[0] == '\0') return true;
-    redisContext *link =
-        kw_cli_link_open_at(&job->options->target_login, old->proxy, OLD_PROXY_TIMEOUT_MS, error, sizeof(error));
-    bool responds = link != NULL, has_exited = !responds && strcmp(error, strerror(ECONNREFUSED)) == 0;
-    for (unsigned i = 0; i < KW_DATABASES_MAX && responds; i++) {
-        if (old->ids[i] != 0)
-            responds = kw_cli_link_succeeds(link, error, sizeof(error), "CLIENT KILL ID %lld", old->ids[i]);
-    }
-    redisReply *info = responds ? kw_cli_link_command(link, "INFO keyway") : NULL;
-    bool done = responds ? has_no_orphans(info) : has_exited || skips_offline(job);
-    freeReplyObject(info);
-    redisFree(link);
-    if (!done)
-        kw_import_show_status(job, "Waiting for proxy %s to drop the writes of the previous run (%s).%s", old->proxy,
-                              error, responds ? "" : " If that proxy has stopped, add --skip-offline.");
-    return done;
 }
 
 /* ---- Replication */
@@ -268,65 +219,20 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
     return true;
 }
 
-void kw_import_start_again(struct kw_import_job *job, const char *fmt, ...) {
-    va_list args;
-    if (job->needs_rescan) return;
-    va_start(args, fmt);
-    (void)vsnprintf(job->rescan_reason, sizeof(job->rescan_reason), fmt, args);
-    va_end(args);
-    if (job->options->inspect != NULL)
-        kw_import_fail(job, "The comparison stopped because %s. Run the same command again.", job->rescan_reason);
-    job->needs_rescan = true;
-}
-
 static void start_again(struct kw_import_job *job) {
     kw_import_start_again(job, "%s may have lost writes in a failover, restart or eviction", job->options->target);
-}
-
-/*
- * Keyway itself uses FUNCTION, so libraries are compared by checksum. Its module runs a client's writes as ordinary
- * commands. The target can have commands that the source lacks, and any of them may write.
- */
-static bool may_be_client_write(struct kw_arg name, struct kw_arg sub) {
-    if (kw_arg_equals(name, "function") || kw_starts_with(name.data, name.len, "kw.")) return false;
-    const struct kw_command *command = kw_command_resolve((struct kw_arg[]){name, sub}, sub.len > 0 ? 2 : 1);
-    return command == NULL || command->flags & KW_CMD_WRITE;
-}
-
-/*
- * Sums one primary's lines such as "keyway_writes_3:7", which the module reports for numbered databases. Otherwise,
- * sums those such as "cmdstat_xgroup|create:calls=3".
- */
-static long long count_writes(const struct kw_import_job *job, struct kw_arg info) {
-    static const char heading[] = "# keyway_writes", field[] = "keyway_writes_";
-    bool by_database = (job->claimed & 1) == 0 && memmem(info.data, info.len, heading, strlen(heading)) != NULL;
-    long long count = 0;
-    while (info.len > 0) {
-        struct kw_arg line = kw_arg_cut(&info, '\n');
-        if (by_database && kw_starts_with(line.data, line.len, field)) {
-            unsigned long database = strtoul(kw_arg_cut(&line, ':').data + strlen(field), NULL, 10);
-            if (database < KW_DATABASES_MAX && job->claimed >> database & 1) count += strtoll(line.data, NULL, 10);
-        }
-        if (by_database || !kw_arg_equals(kw_arg_cut(&line, '_'), "cmdstat")) continue;
-        struct kw_arg sub = kw_arg_cut(&line, ':'), name = kw_arg_cut(&sub, '|');
-        if (may_be_client_write(name, sub) && kw_arg_equals(kw_arg_cut(&line, '='), "calls"))
-            count += strtoll(line.data, NULL, 10);
-    }
-    return count;
 }
 
 /* Returns false if a primary does not respond. */
 static bool survey_target(struct kw_import_job *job, struct survey *survey) {
     const struct kw_import_options *options = job->options;
-    const redisReply *reply = kw_import_ask_control(job, options->target_is_proxy ? "INFO shards" : "INFO all");
+    const redisReply *reply = kw_import_ask_control(job, options->target_is_proxy ? "INFO shards" : "INFO default");
     bool known = true;
-    long long writes = 0;
     *survey = (struct survey){.first = survey->first, .count = survey->count, .fewest = UINT_MAX};
     for (const char *at = kw_redis_string(reply), *next; at != NULL && known; at = next != NULL ? next + 1 : NULL) {
         next = strstr(at, "\n# Shard ");
         struct kw_arg text = {at, next != NULL ? (size_t)(next - at) : strlen(at)};
         known = survey_primary(survey, text);
-        writes += count_writes(job, text);
     }
     if (kw_redis_is_error(reply, "NOPERM"))
         kw_import_fail(job, "Cannot run INFO on %s: %s", options->target, reply->str);
@@ -336,13 +242,11 @@ static bool survey_target(struct kw_import_job *job, struct survey *survey) {
         return false;
     }
     if (job->started && survey->history == job->history && survey->evicted > job->evicted)
-        return kw_import_fail(
-            job, "The %s stopped because %s is evicting keys. Raise its 'maxmemory', then run the same command again.",
-            options->noun, options->target);
+        return kw_import_fail(job, "The %s stopped because %s is evicting keys. Raise its 'maxmemory'.", options->noun,
+                              options->target);
     if (survey->history != job->history || survey->evicted != job->evicted) start_again(job);
     job->history = survey->history;
     job->evicted = survey->evicted;
-    job->writes = writes;
     return true;
 }
 
@@ -353,6 +257,16 @@ bool kw_import_check_history(struct kw_import_job *job) {
     return known;
 }
 
+bool kw_import_await_target(struct kw_import_job *job) {
+    uint64_t deadline_ms = kw_clock_ms() + START_MS;
+    while (!kw_import_check_history(job) && !kw_import_failed(job)) {
+        if (kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted())
+            kw_import_fail(job, "Cannot start: not every primary of %s responds to INFO.", job->options->target);
+        kw_process_pause_ms(START_POLL_MS);
+    }
+    return !kw_import_failed(job);
+}
+
 /* WAIT makes the replicas report their offsets at once. A proxy also checks where the connection's writes went. */
 static bool wait_for_replicas(struct kw_import_job *job, redisContext *link, unsigned replicas) {
     if (link == NULL) return true;
@@ -361,19 +275,20 @@ static bool wait_for_replicas(struct kw_import_job *job, redisContext *link, uns
     if (kw_redis_is_error(reply, "INDOUBT"))
         start_again(job);
     else if (!good)
-        kw_import_fail(job, "Cannot wait for the replicas of %s (%s). Run the same command again to resume.",
-                       job->options->target, kw_redis_error(reply, "no response"));
+        kw_import_fail(job, "Cannot wait for the replicas of %s (%s).", job->options->target,
+                       kw_redis_error(reply, "no response"));
     return good;
 }
 
 static void report_offline(struct kw_import_job *job, const char *replica) {
     if (strcmp(job->offline, replica) != 0) {
         kw_import_clear_progress();
-        kw_report_progress(skips_offline(job)
-                               ? "Warning: replica %s is offline, so it may lack the imported data."
-                               : "Replica %s is offline, so it may lack the imported data. Start it, or remove it with "
-                                 "`keyway-cli node remove`. To finish without it, press Ctrl-C and add --skip-offline.",
-                           replica);
+        kw_report_progress(
+            skips_offline(job)
+                ? "Warning: replica %s is offline, so it may lack the imported data."
+                : "Replica %s is offline, so it may lack the imported data. Start it, or remove it with "
+                  "`keyway-cli node remove`. To finish without it, add --skip-offline to the command that is waiting.",
+            replica);
     }
     (void)snprintf(job->offline, sizeof(job->offline), "%s", replica);
     if (!skips_offline(job)) kw_import_show_status(job, "Waiting for replica %s, which is offline.", replica);
@@ -409,82 +324,4 @@ bool kw_import_is_replicated(struct kw_import_job *job, unsigned ms) {
 bool kw_import_confirm(struct kw_import_job *job, unsigned ms) {
     kw_import_copy_functions(job);
     return kw_import_is_replicated(job, ms);
-}
-
-/* ---- Functions */
-
-/* Returns the reply to FUNCTION LIST, which is an error before Redis 7. */
-static redisReply *list_libraries(struct kw_import_job *job, redisContext *link, const char *address) {
-    const redisReply *libraries = kw_import_ask(job, link, address, "FUNCTION LIST WITHCODE");
-    const char *error = kw_redis_error(libraries, NULL);
-    if (error != NULL && strstr(error, "unknown command") == NULL)
-        kw_import_fail(job, "Cannot list the functions on %s: %s", address, error);
-    return kw_import_keep(job, libraries);
-}
-
-/* Returns the code of an application's library, or NULL for one of Keyway's. */
-static const redisReply *code_of(const redisReply *library) {
-    bool is_internal = kw_library_is_internal(kw_redis_map_string(library, "library_name"));
-    return is_internal ? NULL : kw_redis_map_get(library, "library_code");
-}
-
-/* Covers the libraries of applications in any order, and is 0 without any. In a sum of CRCs, edits could cancel out. */
-static uint64_t checksum_of(const redisReply *libraries) {
-    uint64_t sum = 0;
-    KW_REDIS_FOREACH (library, libraries) {
-        const redisReply *code = code_of(library);
-        if (code != NULL) sum += kw_crc32(0, code->str, code->len) * (uint64_t)kw_fnv1a_text(KW_FNV1A_INIT, code->str);
-    }
-    return sum;
-}
-
-void kw_import_note_libraries(struct kw_import_job *job) {
-    const redisReply *reply = kw_import_ask_control(job, "FUNCTION LIST WITHCODE");
-    if (reply != NULL) job->libraries = checksum_of(reply);
-}
-
-static void load_library(struct kw_import_job *job, const redisReply *library) {
-    const redisReply *code = code_of(library);
-    if (code == NULL) return;
-    /* A checksum of 0 can also mean that the target refused to list its libraries, which may be newer. */
-    if (job->libraries == 0) freeReplyObject(list_libraries(job, kw_import_control_link(job), job->options->target));
-    if (kw_import_failed(job)) return;
-    const redisReply *reply = kw_import_ask_control(job, "FUNCTION LOAD REPLACE %b", code->str, (size_t)code->len);
-    if (kw_redis_is(reply, REDIS_REPLY_ERROR))
-        kw_import_fail(job,
-                       "Cannot load the function library '%s' on %s (%s). Fix that, then run the same command again.",
-                       kw_redis_map_string(library, "library_name"), job->options->target, reply->str);
-}
-
-/* Reads every source, because a shard that has just been added may not have all libraries yet. */
-void kw_import_copy_functions(struct kw_import_job *job) {
-    for (struct kw_import *import = job->sources; import < job->sources + job->count && !kw_import_failed(job);
-         import++) {
-        redisReply *libraries = list_libraries(job, import->source, import->address);
-        uint64_t hash = checksum_of(libraries);
-        for (size_t i = 0; hash != import->functions && i < kw_redis_len(libraries); i++)
-            load_library(job, libraries->element[i]);
-        if (hash != import->functions) kw_import_note_libraries(job);
-        import->functions = kw_import_failed(job) ? 0 : hash;
-        freeReplyObject(libraries);
-    }
-}
-
-bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing, struct kw_str *name) {
-    redisReply *copies = NULL;
-    for (unsigned i = 0; i < job->count && name->len == 0; i++) {
-        redisReply *libraries = list_libraries(job, job->sources[i].source, job->sources[i].address);
-        KW_REDIS_FOREACH (library, libraries) {
-            const char *own = kw_redis_map_string(library, "library_name");
-            if (code_of(library) == NULL || name->len > 0) continue;
-            if (copies == NULL) copies = list_libraries(job, kw_import_control_link(job), job->options->target);
-            const redisReply *copy = kw_redis_find_map(copies, "library_name", own);
-            if (copy == NULL ? or_missing
-                             : strcmp(kw_redis_map_string(copy, "library_code"), code_of(library)->str) != 0)
-                kw_str_append_text(name, own);
-        }
-        freeReplyObject(libraries);
-    }
-    freeReplyObject(copies);
-    return name->len > 0;
 }

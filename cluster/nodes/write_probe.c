@@ -10,7 +10,7 @@
 void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot, const char *user) {
     *probe = (struct kw_script_probe){
         .argv = {"EVAL", kw_probe_script, "1", probe->key},
-        /* The server checks a script with a shebang like a write. An import would take a real one for a client's. */
+        /* The server checks a script with a shebang like a write. A real write would change the data. */
         .write_argv = {"EVAL", "#!lua\nreturn", "1", probe->key},
         .user_argv = {"ACL", "DRYRUN", user, "SET", probe->key, ""},
     };

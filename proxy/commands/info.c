@@ -463,7 +463,7 @@ static void build_query(const struct info *info, struct kw_str *query) {
         kw_db_script_start_node_call(query, kw_lua_database_info, kw_server_limits(info->server)->databases, 0,
                                      info->sections.argc);
     } else if (info->per_shard) {
-        kw_resp_command(query, "INFO server memory persistence stats replication commandstats keyway_writes");
+        kw_resp_command(query, "INFO server memory persistence stats replication");
     } else {
         /* If no Redis section is requested, the query only checks which shards serve. */
         kw_resp_command_start(query, info->sections.argc, info->redis ? "INFO" : "INFO replication keyway");

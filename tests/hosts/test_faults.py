@@ -332,9 +332,15 @@ def import_standalone():
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as server:
         try:
             wait_for(lambda: redis("SET", "old", "value", **source) == "OK", "a single Redis")
-            kill_at = ["Copy and verify the keys", "Remove the source's password"]
-            converges("import.yml", "-e", "source=%(host)s:%(port)d into=5" % source, kill_at=kill_at, repeatable=False)
+            args = ("import.yml", "-e", "source=%(host)s:%(port)d into=5" % source)
+            converges(*args, kill_at=["Wait until the copy is verified", "Remove the source's password"])
             assert proxy("-n", 5, "GET", "old") == "value"
+            hosts.run(*H2.inside("systemctl", "stop", "keyway-import-*"))
+            assert redis("RENAME", "old", "new", **source) == "OK"
+            play(*args, error="flush_target=yes")
+            assert proxy("-n", 5, "KEYS", "*") == "old"
+            assert "deletes 1 key in database 5" in play(*args, "-e", "flush_target=yes switch=yes")[1]
+            assert proxy("-n", 5, "KEYS", "*") == "new"
         finally:
             server.kill()
 

@@ -198,7 +198,15 @@ def import_standalone():
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as server:
         try:
             wait_for(lambda: redis("SET", "old", "value", **old) == "OK", "a single Redis")
-            play("import.yml", "-e", "source=%(host)s:%(port)d into=5 switch=yes" % old, "-e", variables_file(keyway_source_password=old["password"]))
+            args = ("import.yml", "-e", "source=%(host)s:%(port)d into=5" % old, "-e", variables_file(keyway_source_password=old["password"]))
+            assert "All keys and functions are equal" in play(*args)[1]
+            assert redis("SET", "followed", 1, **old) == "OK"
+            wait_for(lambda: redis("-n", 5, "GET", "followed") == "1", "the running import to copy a change")
+            assert "To undo this, run: redis-cli" in play(*args, "-e", "switch=yes")[1].split("TASK [Show the result]")[1]
+            assert redis("-n", 5, "SET", "newer", 1) == "OK"
+            for variables in ("switch=yes", "switch=yes flush_target=yes"):
+                play(*args, "-e", variables, error="The cutover is already done")
+            assert redis("-n", 5, "GET", "newer") == "1"
             assert hosts.text_of(*hosts.Host("h4").inside("grep", "-c", "source-password", "/run/keyway-ansible/credentials.conf")) == "0\n"
             assert redis("-n", 5, "GET", "old") == "value" and redis("SET", "late", 1, **old) != "OK"
         finally:

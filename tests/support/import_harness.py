@@ -2,12 +2,26 @@
 
 import contextlib
 import os
+import signal
 import subprocess
 import threading
 import time
 
 import harness
 from harness import Server, bin_path, temp_dir, wait_until
+
+READY, AGAIN = "Ready to cut over", "Copying all keys again"
+START_OVER = ("--flush-target", "--yes")
+
+
+@contextlib.contextmanager
+def stalled(process):
+    """Suspends a running import or export, so that it receives all changes at once."""
+    process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        process.send_signal(signal.SIGCONT)
 
 
 def as_dict(pairs):
@@ -84,10 +98,27 @@ class Transfer:
         with self.proxy.client() as c:
             wait_until(lambda: c("GET", name) == b"1", 60, "the import to copy %r" % name)
 
-    def wait_checkpoint(self):
-        """Waits until a running import has saved a checkpoint that it began after this call."""
-        path, times = os.path.join(self.directory, "keyway-import-" + self.source.addr), set()
-        wait_until(lambda: times.add(os.stat(path).st_mtime_ns) or len(times) > 2, 30, "a checkpoint")
+    def follow(self, *args, **kw):
+        process = self.start(*args, **kw)
+        self.wait_output(process, READY)
+        return process
+
+    def stop(self, process):
+        """Presses Ctrl-C, and waits for the exit."""
+        process.send_signal(signal.SIGINT)
+        process.wait(60 * harness.TIME_SCALE)
+
+    def wait_equal(self, exact=True):
+        """Waits until a running import has caught up. It does not repair a wrong copy unless it verifies."""
+
+        def is_equal():
+            with contextlib.suppress(AssertionError, KeyError):  # a key can vanish or change its type while it is read
+                self.assert_equal(exact)
+                return True
+
+        with contextlib.suppress(AssertionError):
+            wait_until(is_equal, 30)
+        self.assert_equal(exact)
 
     def assert_equal(self, exact=True):
         """Unless it is `exact`, this ignores the times and counts of deliveries, which Redis does not always replicate."""

@@ -160,10 +160,9 @@ class Logins(CliTest):
 
         with harness.Server(password="old") as source, source.client() as client:
             client.pipeline([("SET", "skipped", 1), ("SELECT", 3), ("SET", "copied", 1)])
-            args, directory = ["import", "redis://:old@%s/3" % source.addr, "--proxy", "redis://:clients@" + proxy, "--no-follow"], harness.temp_dir("import")
-            self.assertExit(self.cli(*args, "--db", 2, meta=False, cwd=directory), USAGE, "not both")
-            self.assertSuccess(self.cli(*args, meta=False, cwd=directory))
-            self.assertNotIn("old", str(os.listdir(directory)))
+            args = ["import", "redis://:old@%s/3" % source.addr, "--proxy", "redis://:clients@" + proxy, "--no-follow"]
+            self.assertExit(self.cli(*args, "--db", 2, meta=False), USAGE, "not both")
+            self.assertSuccess(self.cli(*args, meta=False))
         with harness.Client(int(proxy.split(":")[1]), password="clients") as client:
             self.assertEqual(client.pipeline([("GET", "skipped"), ("SELECT", 3), ("GETDEL", "copied")]), [None, b"OK", b"1"])
 
@@ -175,7 +174,7 @@ class Logins(CliTest):
             shared = self.NODES + "proxy-password clients\n"
 
             def attempt(text, *more):
-                return self.cli(*args, *more, "--credentials", credentials(text), meta=False, cwd=harness.temp_dir("import"))
+                return self.cli(*args, *more, "--credentials", credentials(text), meta=False)
 
             self.assertExit(attempt(shared, "--username", "reader"), USAGE, "'source-password'")
             self.assertExit(attempt(shared + "source-username reader\nsource-password wrong"), FAILED, "WRONGPASS")

@@ -12,9 +12,9 @@ import harness
 import meta_harness
 from cli_harness import AttachedTest
 from harness import Cluster, Proxy, wait_until
-from import_harness import Transfer
+from import_harness import AGAIN, START_OVER, Transfer
 
-AGAIN, FOLLOWED = "Copying all keys again", "Its primary is now "
+FOLLOWED = "Its primary is now "
 
 
 class WayBack(Transfer):
@@ -101,7 +101,7 @@ class Crashes(WayBack, unittest.TestCase):
         self.deploy()
         with self.primary.client() as c:
             self.assertEqual(c.pipeline([*(("SET", n, n) for n in range(4000)), ("WAIT", 1, 30000)])[-1], 1)
-        export = self.start("--no-follow", "--share", "2", command="export")
+        export = self.start("--no-follow", "--skip-verify", "--share", "2", command="export")
         wait_until(lambda: self.source("DBSIZE") > 600, 30, "the first pages")
         export.send_signal(signal.SIGSTOP)
         self.primary.kill()
@@ -121,7 +121,7 @@ class Crashes(WayBack, unittest.TestCase):
         self.replica.start()
         self.promote()
         self.assertIn("may have lost its data", self.finish(export, 1))
-        self.assertIn("Keyway still has all its data", self.run_cli(1, "--reverse", "--switch", command="export"))
+        self.assertIn("is not empty", self.run_cli(1, "--reverse", "--switch", command="export"))
         self.assertEqual(self.source("GET", "kept"), b"1")
 
     def test_copy_is_kept_if_a_primary_restarts_empty(self):
@@ -129,10 +129,10 @@ class Crashes(WayBack, unittest.TestCase):
         export = self.follow()
         self.primary.restart()
         self.assertIn("may have lost its data", self.finish(export, 1))
-        self.assertIn("Keyway still has all its data", self.run_cli(1, "--reverse", command="export"))
+        self.assertIn("Keyway still has all its data", export.output())
         self.assertEqual(self.source("GET", "counter"), b"1")
-        self.run_cli(0, "--reverse", "--overwrite", "--no-follow", command="export")
-        self.assertEqual(self.source("DBSIZE"), 0)
+        self.assertIn("They are kept", self.run_cli(0, "--reverse", *START_OVER, "--no-follow", command="export"))
+        self.assertEqual(self.source("GET", "counter"), b"1")
 
 
 class ImportOfCluster(Transfer, unittest.TestCase):

@@ -30,6 +30,13 @@ class ImportDatabases(harness.ProxyTest):
         self.assertEqual(done.returncode, status, done.stdout)
         return done.stdout
 
+    def follow(self):
+        """Starts an import without verification, and waits until it is in sync."""
+        follower = self.enterContext(subprocess.Popen([*self.argv, "--skip-verify"], stdout=subprocess.PIPE, text=True))
+        self.addCleanup(follower.kill)
+        self.assertTrue(any("Ready to cut over" in line for line in follower.stdout))
+        return follower
+
     def contents(self, server):
         keys = [(number, key) for number in range(16) for key in in_database(server, number, "KEYS", "*")]
         return {(number, key): [in_database(server, number, read, key) for read in ("GET", "PEXPIRETIME")] for number, key in keys}
@@ -43,11 +50,9 @@ class ImportDatabases(harness.ProxyTest):
             in_database(self.source, number, "MSET", "same name", number, "only in %d" % number, 1)
         in_database(self.source, 3, "PEXPIREAT", "same name", 4_000_000_000_000)
         in_database(self.proxy, 9, "SET", "another application", 1)
-        # The replication stream will not name database 7 again, which is empty when the import begins.
-        self.run_import(0, "--no-follow")
+        self.follow()
         in_database(self.source, 7, "SET", "gone", 1)
         in_database(self.source, 7, "DEL", "gone")
-        self.run_import(0, "--no-follow")
         in_database(self.source, 7, "SET", "late", 1)
         in_database(self.source, 3, "MOVE", "only in 3", 4)
         in_database(self.source, 0, "COPY", "same name", "copied", "DB", 5)
@@ -62,23 +67,16 @@ class ImportDatabases(harness.ProxyTest):
         self.run_import(0, "--no-follow", "--db", 0, "--into", 1)  # creates the replication backlog
         in_database(self.source, 6, "SET", "gone", 1)
         in_database(self.source, 6, "DEL", "gone")
-        self.run_import(0, "--no-follow")
+        follower = self.follow()
         in_database(self.source, 6, "SET", "late", 1)
-        self.assertNotIn("all keys again", self.run_import(0, "--no-follow"))
-        self.assertEqual(in_database(self.proxy, 6, "GET", "late"), b"1")
-
-    def test_resume_after_the_target_was_emptied(self):
-        for number in (0, 3):
-            in_database(self.source, number, "SET", "key", number)
-        self.run_import(0, "--no-follow")
-        in_database(self.proxy, 3, "FLUSHDB")
         self.run_import(0, "--switch")
-        self.assertEqual(self.contents(self.proxy), self.contents(self.source))
+        self.assertNotIn("all keys again", follower.stdout.read())
+        self.assertEqual(in_database(self.proxy, 6, "GET", "late"), b"1")
 
     def test_large_key_is_copied_in_parts(self):
         value = os.urandom(1 << 20) * 33
         self.source("SET", "large", value, "PXAT", 4_000_000_000_000)
-        self.run_import(0, "--no-follow")
+        self.run_import(0, "--no-follow", "--skip-verify")
         self.assertTrue(self.contents(self.proxy) == {(0, b"large"): [value, 4_000_000_000_000]})
         self.assertNotIn("cmdstat_dump", self.source.info())
 
@@ -124,7 +122,7 @@ class ImportDatabases(harness.ProxyTest):
         path = os.path.join(temp_dir("password"), "password")
         with open(path, "w") as file:
             file.write("reads\n")
-        args = ("--no-follow", "--source-username", "reader")
+        args = ("--no-follow", "--flush-target", "--yes", "--source-username", "reader")
         self.assertIn("'source-password'", self.run_import(1, *args, KEYWAY_SOURCE_PASSWORD="wrong"))
         self.run_import(0, *args, KEYWAY_SOURCE_PASSWORD="reads", KEYWAY_CLUSTER_PASSWORD="wrong")
         self.run_import(0, *args, "--source-password-file", path, KEYWAY_SOURCE_PASSWORD="wrong")

@@ -2,12 +2,11 @@
 
 import itertools
 import json
-import os
 import subprocess
 import unittest
 
 import harness
-from harness import Cluster, Proxy, ReplyError, Server, bin_path, newer_server, temp_dir, wait_until
+from harness import Cluster, Proxy, ReplyError, Server, bin_path, newer_server, wait_until
 
 FUTURE_MS = 4_000_000_000_000
 MAX_ID = "%d-%d" % (2**64 - 1, 2**64 - 1)
@@ -116,7 +115,7 @@ class ImportChecks:
         self.old.ok("FLUSHALL")
         self.cluster.flush()
         self.argv = [bin_path("keyway-cli"), "import", self.source.addr, "--proxy", "127.0.0.1:%d" % self.proxy.port]
-        self.argv += ["--share", "100", "--state", os.path.join(temp_dir("import"), "state")]
+        self.argv += ["--share", "100"]
 
     def write(self, commands):
         self.assertEqual([reply for reply in self.old.pipeline(commands) if isinstance(reply, ReplyError)], [])
@@ -136,7 +135,7 @@ class ImportChecks:
     def test_every_type(self):
         self.write(every_type() + self.EXTRA_DATA)
         self.new.ok("SELECT", 3)
-        self.run_import(0, "--no-follow", "--into", "3")
+        self.run_import(0, "--no-follow", "--skip-verify", "--into", "3")
         self.assert_same_data()
 
     def test_changes_are_followed_until_the_cutover(self):
@@ -153,8 +152,6 @@ class ImportChecks:
         self.write([("MSETEX", 1, "string", "new", "PXAT", FUTURE_MS)])
         self.write([("XACK", "stream", "all", "1-1"), ("LMOVE", "queue", "queue", "LEFT", "RIGHT")])
         wait_until(lambda: self.new.ok("GET", "string") == b"new", 60, "the change to be copied")
-        follower.kill()
-        follower.wait()
         self.write([("LPOP", "queue"), ("DEL", "string"), ("SADD", "string", "another type")])
         self.assertIn("is now read-only", self.run_import(0, "--switch").stdout)
         self.assert_same_data()
@@ -166,14 +163,20 @@ class RedisToValkey(ImportChecks, unittest.TestCase):
     def test_unsupported_values_are_reported_and_prevent_the_cutover(self):
         self.write([("SET", "plain", 1), ("ARSET", "array", 0, "a"), ("XADD", "producers", "IDMP", "p", "i", "*", "a", 1)])
         self.write([*stream_commands("released", 3), ("XNACK", "released", "all", "FAIL", "IDS", 1, "1-1")])
-        for _ in range(2):  # The second run resumes from the state file.
-            result = self.run_import(1, "--switch", "--json")
-            for pattern in ("key array: its type 'array'", "key producers: .* IDMP", "key released: .* XNACK"):
-                self.assertRegex(result.stderr, pattern)
-            summary = json.loads(result.stdout)
-            self.assertEqual((summary["refused"], summary["complete"], summary["switched"]), (3, False, False))
-            self.assertEqual(self.new.ok("KEYS", "*"), [b"plain"])
+        result = self.run_import(1, "--switch", "--json")
+        for pattern in ("key array: its type 'array'", "key producers: .* IDMP", "key released: .* XNACK"):
+            self.assertRegex(result.stderr, pattern)
+        summary = json.loads(result.stdout)
+        self.assertEqual((summary["refused"], summary["complete"], summary["switched"]), (3, False, False))
+        self.assertEqual(self.new.ok("KEYS", "*"), [b"plain"])
+
+        # An import that follows changes waits for the keys to be fixed.
+        follower = self.enterContext(subprocess.Popen([*self.argv, "--flush-target", "--yes"], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
+        self.addCleanup(follower.kill)
+        self.assertTrue(any("The import lacks 3 keys" in line for line in follower.stdout))
+        self.assertIn("3 keys that cannot be copied", self.run_import(1, "--switch").stdout)
         self.write([("DEL", "array", "producers"), ("XCLAIM", "released", "all", "reader", 0, "1-1")])
+        self.assertTrue(any("Ready to cut over" in line for line in follower.stdout))
         self.run_import(0, "--switch")
         self.assert_same_data()
 

@@ -8,7 +8,7 @@ import os
 import random
 import re
 import signal
-import subprocess
+import socket
 import time
 import unittest
 
@@ -17,8 +17,8 @@ import pytest
 import harness
 import random_commands
 from delay_relay import DelayRelay
-from harness import Cluster, Proxy, ReplyError, wait_until
-from import_harness import Transfer, contents
+from harness import Cluster, Proxy, wait_until
+from import_harness import AGAIN, READY, START_OVER, Transfer, contents, stalled
 
 FUTURE_MS = 4_000_000_000_000
 MEMBERS = int(os.environ.get("KEYWAY_TEST_MEMBERS", "5000000"))
@@ -72,14 +72,13 @@ class Leaderboard(Transfer):
         data = sum(count * (len(padding) + 2 * digits + 13) for digits in range(1, 9) if (count := min(members + 1, 10**digits) - 10 ** (digits - 1)) > 0)
         with self.writing(self.source, batch, 0.01, backoff=0) as times:
             before, begun = sent(), time.monotonic()
-            first = self.finish(self.start("--no-follow"), 0, 800)
             output = self.finish(self.start("--switch", *["--skip-verify"] * (not verifies)), 0, 800)
             took, batches, traffic = time.monotonic() - begun, len(times), sent() - before
         changes = int(self.source.info("replication")["master_repl_offset"])
         paused = max(map(int, re.findall(r"(?:paused for|pausing writes for) (\d+)ms", output)))
         print("\n%d members, %.0f s, %.0f writes per second: paused %d ms, longest wait %.0f ms; sent %.1f MB for %.1f MB of data (%.1f MB in memory) and %.1f MB of changes"
               % (members, took, batches * (rate // 100 + 7) / took, paused, max(times) * 1000, traffic / 1e6, data / 1e6, self.source("MEMORY", "USAGE", "leaderboard") / 1e6, changes / 1e6))  # fmt: skip
-        self.assertIn("Copying the large key leaderboard", first)
+        self.assertIn("Copying the large key leaderboard", output)
         self.assertLess(traffic, 1.5 * data * (2 if verifies else 1) + changes)  # verification reads the data again
         self.assertEqual(self.source.calls("zrange"), 0, "the key was read with one command")
         self.assertEqual(self.source.calls("zcard"), 2 if verifies else 1, "the key was copied or compared again")
@@ -147,12 +146,11 @@ class Live(Leaderboard, harness.ProxyTest):
     def test_entry_is_delivered_and_trimmed_before_its_part_is_read(self):
         self.fill("'XADD', 'events', i .. '-1', 'f', member", 9000, "v" * 4000)
         self.source("XGROUP", "CREATE", "events", "workers", "8990-1")
-        importer, new = self.start("--no-follow", "--share", "1"), self.client()
+        importer, new = self.start("--skip-verify", "--share", "1"), self.client()
         wait_until(lambda: new("XLEN", "events") > 0, 60, "the first part")
         self.source("EVAL", "redis.call('XREADGROUP', 'GROUP', 'workers', 'ann', 'STREAMS', 'events', '>'); redis.call('XTRIM', 'events', 'MAXLEN', 3)", 0)
-        self.finish(importer, 0)
-        self.run_cli(0, "--no-follow")
-        self.assert_equal()
+        self.wait_output(importer, READY)
+        self.wait_equal()
 
     def test_list_moves_are_pipelined(self):
         """At one round trip each, these moves would take three minutes."""
@@ -160,43 +158,46 @@ class Live(Leaderboard, harness.ProxyTest):
             self.source("RPUSH", name, *["too large to copy again" * 45000] * 8)
         self.source("RPUSH", "waiting", *range(2000))
         self.source("PEXPIREAT", "active", FUTURE_MS)
-        self.run_cli(0, "--no-follow")
-        with self.source.client() as c:
+        relay = DelayRelay(self.proxy.port, 0.02)
+        self.addCleanup(relay.listener.close)
+        follower = self.follow("--skip-verify", "--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
+        self.wait_copied("marker")
+        dumps = self.source.calls("dump")
+        with stalled(follower), self.source.client() as c:
             self.assertNoErrors(c.pipeline([command for n in range(1500) for command in (
                 ("LPUSH", "waiting", -n), ("RPOPLPUSH", "waiting", "active"), ("LMOVE", "waiting", "active", "LEFT", "RIGHT"),
                 ("LREM", "active", -1, -n), ("LMOVE", "active", "waiting" if n % 500 == 7 else "done", "LEFT", "LEFT"),
             )]))  # fmt: skip
-        dumps, relay = self.source.calls("dump"), DelayRelay(self.proxy.port, 0.02)
-        self.addCleanup(relay.listener.close)
-        self.run_cli(0, "--no-follow", "--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
+        self.source("SET", "marker", 2)  # is replayed after the moves
+        with self.proxy.client() as new:
+            wait_until(lambda: new("GET", "marker") == b"2", 60, "the moves")
+        self.wait_equal()
         self.assertEqual(self.source.calls("dump"), dumps, "a list was copied again")
-        self.assert_equal()
 
     def test_hot_key_is_copied_instead_of_replayed_while_the_import_is_behind(self):
         node = self.cluster.owner(harness.slot_of("hot"))
         self.source("SET", "hot", 0)
-        self.run_cli(0, "--no-follow")
+        follower = self.follow("--skip-verify")
         before = node.calls("incr")
-        self.source("EVAL", "for i = 1, 30000 do redis.call('INCR', 'hot') end", 0)
-        self.run_cli(0, "--no-follow")
+        with stalled(follower):
+            self.source("EVAL", "for i = 1, 30000 do redis.call('INCR', 'hot') end", 0)
+        self.wait_equal()
         self.assertLess(node.calls("incr") - before, 15000)
-        self.assert_equal()
 
     def test_list_moves_from_a_list_that_has_failed(self):
         self.source("RPUSH", "waiting", "a")
         self.source("RPUSH", "active", "b")
         self.source("RPUSH", "done", "c")
-        self.run_cli(0, "--no-follow")
-        with self.source.client() as c:
+        follower = self.follow("--skip-verify")
+        with stalled(follower), self.source.client() as c:
             at_ms = int(time.time() * 1000) + 100  # Keyway deletes the list, so it then pops the wrong element.
             script = "redis.call('PEXPIREAT', 'waiting', ARGV[1]); redis.call('PERSIST', 'waiting')"
             c.pipeline([("EVAL", script, 0, at_ms), ("LPUSH", "waiting", "d"), ("RPOPLPUSH", "waiting", "active"), ("LMOVE", "active", "done", "LEFT", "LEFT")])
-        wait_until(lambda: time.time() * 1000 > at_ms + 1)
-        self.run_cli(0, "--no-follow")
-        self.assert_equal()
+            wait_until(lambda: time.time() * 1000 > at_ms + 1)
+        self.wait_equal()
 
     def test_key_expires_in_keyway_before_its_changes_arrive(self):
-        follower = self.start()
+        follower = self.follow("--skip-verify")
         self.source("SET", "counter", 1)
         self.wait_copied("first")
         follower.send_signal(signal.SIGSTOP)
@@ -205,16 +206,12 @@ class Live(Leaderboard, harness.ProxyTest):
             transaction = [("MULTI",), ("SET", "counter", 5, "PXAT", at_ms), ("INCR", "counter"), ("PERSIST", "counter"), ("EXEC",)]
             c.pipeline(transaction)
         wait_until(lambda: time.time() * 1000 > at_ms + 1)
-        follower.send_signal(signal.SIGINT)
         follower.send_signal(signal.SIGCONT)
-        follower.wait()
-        self.run_cli(0, "--switch")
-        self.assert_equal()
+        self.wait_equal()
 
     def test_interrupted_copy_of_a_recent_change_is_not_a_success(self):
         self.source("SET", "large", 1)
-        self.run_cli(0, "--no-follow")
-        follower, new, size = self.start("--share", "1"), self.client(), 40 << 20
+        follower, new, size = self.follow("--share", "1"), self.client(), 40 << 20
         for name in ("first", "second"):
             self.wait_copied(name)
         self.source("EVAL", "redis.call('DEL', 'large'); redis.call('SETRANGE', 'large', ARGV[1], 'x')", 0, size - 1)
@@ -226,7 +223,7 @@ class Live(Leaderboard, harness.ProxyTest):
     def test_stalled_source_and_second_import(self):
         follower = self.start()
         self.wait_copied("first")
-        self.assertIn("Another import is using", self.run_cli(1, "--no-follow"))
+        self.assertIn("is already running", self.run_cli(1, "--no-follow"))
         self.source.freeze()
         wait_until(lambda: "Waiting for %s, which has not responded" % self.source.addr in follower.output(), 30)
         self.source.thaw()
@@ -241,7 +238,7 @@ class Live(Leaderboard, harness.ProxyTest):
         node("CONFIG", "SET", "maxmemory", 1, "maxmemory-policy", "allkeys-random")
         self.assertIn("is evicting keys", self.finish(follower, 1))
         node("CONFIG", "SET", "maxmemory", 0)
-        self.run_cli(0, "--switch")
+        self.run_cli(0, "--switch", *START_OVER)
         self.assert_equal()
 
     def test_verify(self):
@@ -317,11 +314,12 @@ class Live(Leaderboard, harness.ProxyTest):
         self.assertIn("library 'changed', because", self.run_cli(1, "--no-follow"))
         self.assertIn("' is missing from the copy, or differs", self.run_cli(3, command="import verify"))
         new.ok("FUNCTION", "DELETE", "changed")
-        self.run_cli(0, "--no-follow")
+        follower = self.follow()
         self.assertIn("--reverse overwrites only", self.run_cli(1, "--reverse", command="export"))
         self.source("FUNCTION", "DELETE", "dropped")
         self.source("FUNCTION", "LOAD", "REPLACE", LIBRARY % ("changed", "changed", 2))
         self.run_cli(0, "--switch")
+        self.finish(follower, 0)
         self.assertEqual(new("FCALL", "changed", 0), 2)
         self.assertError(new("FCALL", "dropped", 0), "ERR")
 
@@ -339,11 +337,12 @@ class Live(Leaderboard, harness.ProxyTest):
         generator = random_commands.Generator(harness.SEED, 0)
         with self.writing(self.proxy, lambda: [("INCR", "kept"), *(generator.command() for _ in range(20))], 0.01):
             self.run_cli(0, "--reverse", "--no-follow", command="export")
-            self.run_cli(0, "--reverse", "--switch", command="export")
+            self.assertIn("add --flush-target", self.run_cli(1, "--reverse", "--switch", command="export"))
+            self.run_cli(0, "--reverse", "--switch", *START_OVER, command="export")
         self.assert_equal()
         self.run_cli(0, command="export verify")
         self.source("SET", "newer", 1)
-        self.assertIn("The cutover is already done", self.run_cli(1, "--reverse", "--switch", command="export"))
+        self.assertIn("The cutover is already done", self.run_cli(1, "--reverse", "--switch", *START_OVER, command="export"))
         self.source("CONFIG", "SET", "min-replicas-to-write", 1000000)  # as a cutover to another cluster does
         self.assertIn("The cutover is already done", self.run_cli(1, "--reverse", "--no-follow", command="export"))
         self.assertEqual(self.source("GET", "newer"), b"1")
@@ -390,26 +389,24 @@ class Faults(Transfer, unittest.TestCase):
     def follow_counter(self, *args):
         """Starts an import that replays the counter's next change. A write during the scan would cause another copy."""
         self.source("SET", "counter", 1)
-        follower = self.start(*args)
-        self.wait_output(follower, "Ready to cut over")
+        follower = self.follow(*args)
         self.wait_copied("first")
         return follower
 
-    def test_failover_between_two_runs(self):
-        self.source("SET", "counter", 1)
-        self.run_cli(0, "--no-follow")
+    def test_failover_that_loses_copied_writes(self):
+        follower = self.follow_counter()
         self.replica.freeze()
         self.source("INCR", "counter")
         waiting = self.start("--switch")
-        wait_until(lambda: "Waiting for replica %s to catch up" % self.replica.addr in waiting.output(), 60, "the import to wait for the replica")
-        self.source("MSET", "counter", 10, "lost", 1)
-        waiting.send_signal(signal.SIGINT)
-        self.finish(waiting, 1)
+        wait_until(lambda: "Waiting for replica %s to catch up" % self.replica.addr in follower.output(), 60, "the import to wait for the replica")
+        waiting.terminate()
+        self.wait_output(follower, "The request was canceled")
         self.disconnect_replica()
         self.source("INCR", "counter")
-        self.assertIn("Warning: replica %s is offline" % self.replica.addr, self.run_cli(0, "--no-follow", "--skip-offline"))
+        self.wait_copied("lost")
         self.fail_over()
-        self.assertIn("Copying all keys again", self.run_cli(0, "--switch"))
+        self.run_cli(0, "--switch", "--skip-verify")
+        self.assertIn(AGAIN, self.finish(follower, 0))
         self.assert_equal()
 
     def test_success_waits_for_an_offline_replica(self):
@@ -424,8 +421,9 @@ class Faults(Transfer, unittest.TestCase):
         copy = start_waiting("--no-follow")
         copy.send_signal(signal.SIGINT)
         self.finish(copy, 1)
+        self.assertIn("Warning: replica %s is offline" % self.replica.addr, self.run_cli(0, "--no-follow", "--skip-offline", *START_OVER))
         self.run_cli(0, "--skip-offline", command="import verify")
-        verify, switch = start_waiting(command="import verify"), start_waiting("--switch")
+        verify, switch = start_waiting(command="import verify"), start_waiting("--switch", *START_OVER)
         self.wait_copied("later")
         self.assertEqual((verify.poll(), switch.poll(), self.source.calls("client|pause")), (None, None, 0))
         self.replica.thaw()
@@ -433,21 +431,33 @@ class Faults(Transfer, unittest.TestCase):
         self.finish(switch, 0)
         self.assertEqual(self.replica("DBSIZE"), 2)
 
-    def test_write_in_a_stalled_proxy_does_not_run_after_a_newer_copy(self):
-        other = Proxy(self.cluster)
-        self.addCleanup(other.stop)
-        relay = DelayRelay(self.proxy.port, 0)
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_write_on_a_lost_connection_does_not_run_after_a_newer_copy(self):
+        class Partition(DelayRelay):
+            """Disconnects the client that sends INCR, and keeps the command in the network."""
+
+            late = None
+
+            def receive(self, source, chunks):
+                while data := source.recv(65536):
+                    if b"INCR" in data and self.late is None:
+                        self.late = (chunks, data)
+                        return source.shutdown(socket.SHUT_RDWR)
+                    chunks.put((0, data))
+                chunks.put((0, b""))
+
+        relay = Partition(self.proxy.port, 0)
         self.addCleanup(relay.listener.close)
-        follower = self.follow_counter("--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
-        relay.hold_from(b"INCR")
+        options = ("--skip-verify", "--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
+        follower = self.follow_counter(*options)
         self.source("INCR", "counter")
-        wait_until(lambda: not relay.is_open.is_set(), 30, "the replayed command")
-        follower.kill()
-        follower.wait()
-        resumed = self.start("--proxy", "127.0.0.1:%d" % other.port, "--no-follow", "--overwrite")
-        wait_until(lambda: "Waiting for proxy" in resumed.output() or resumed.poll() is not None, 30, "the second run")
-        relay.is_open.set()
-        self.finish(resumed, 0)
+        self.wait_output(follower, "Reconnected to")
+        self.wait_equal()
+        self.stop(follower)
+        chunks, data = relay.late
+        for chunk in (data, b""):
+            chunks.put((0, chunk))
         wait_until(lambda: self.proxy.info("clients")["connected_clients"] == "1", 30, "the old connections to close")
         self.assert_equal()
 
@@ -465,46 +475,44 @@ class Faults(Transfer, unittest.TestCase):
         self.assertEqual(self.source.calls("dump"), dumps)
         self.primary("CLIENT", "UNPAUSE")
         self.wait_copied("second")
-        follower.send_signal(signal.SIGINT)
-        follower.wait()
-        self.run_cli(0, "--switch")
+        self.run_cli(0, "--switch", "--skip-verify")
         self.assert_equal()
 
     def test_random_commands_and_faults(self):
         """The comparison also follows the faults before the failover, whose rescan would hide their effects."""
         generator, r, names = Generator(harness.SEED, 0), random.Random(harness.SEED), map("marker%d".__mod__, itertools.count())
 
-        def restart_proxy(_):
+        def restart_proxy():
             self.proxy.kill()
             self.proxy.start()
 
-        def lose_replies(_):
+        def lose_replies():
             self.primary("CLIENT", "KILL", "TYPE", "normal")
 
-        def lose_writes(_):
+        def lose_writes():
             self.disconnect_replica()
             self.wait_copied(next(names))
             self.fail_over()
 
-        def lose_stream(_):
+        def lose_stream():
             self.source("CLIENT", "KILL", "TYPE", "replica")
 
-        faults = [subprocess.Popen.kill, subprocess.Popen.terminate, restart_proxy, lose_replies, lose_stream] * harness.SIZE
+        def lose_proxy_connections():
+            with self.proxy.client() as c:
+                c.ok("CLIENT", "KILL", "TYPE", "normal")
+
+        faults = [restart_proxy, lose_proxy_connections, lose_replies, lose_stream] * min(harness.SIZE, 4)
         r.shuffle(faults)
-        for phase, last in ((faults, "--no-follow"), ([lose_writes], "--switch")):
+        follower = self.follow("--skip-verify")
+        for phase in (faults, [lose_writes]):
             with self.writing(self.source, generator.batch) as batches:
                 for fault in phase:
-                    follower = self.start("--overwrite")
+                    goal = len(batches) + r.randrange(5, 25)
+                    wait_until(lambda goal=goal: len(batches) > goal, 60, "more writes")
+                    fault()
                     self.wait_copied(next(names))
-                    for step in (fault, subprocess.Popen.terminate):
-                        goal = len(batches) + r.randrange(5, 25)
-                        wait_until(lambda goal=goal: len(batches) > goal, 60, "more writes")
-                        step(follower)
-                    self.assertIn(follower.wait(60 * harness.TIME_SCALE), (0, 1, -signal.SIGKILL), follower.output())
-                if last == "--switch":
-                    self.run_cli(0, last, "--overwrite")
-            if last == "--no-follow":
-                self.run_cli(0, last, "--overwrite")
-            self.assert_equal()
+            self.wait_equal()
+        self.run_cli(0, "--switch")
+        self.assertNotIn("Copying key", self.finish(follower, 0))
         self.run_cli(0, command="import verify")
         self.assertGreater(self.replica.calls("zincrby"), 0, "no command was replayed")

@@ -1,4 +1,4 @@
-"""One continuous run of keyway-cli import: its verification, the operator's requests, and its effects on the source."""
+"""One continuous run of keyway-cli import: its start, its verification, the operator's requests, and its effects on the source."""
 
 import json
 import os
@@ -16,9 +16,9 @@ import harness
 from command_comparison import sample_payloads, specs_of
 from delay_relay import DelayRelay
 from harness import ReplyError, wait_until
-from import_harness import Transfer
+from import_harness import AGAIN, READY, START_OVER, Transfer, stalled
 
-READY, REPAIR = "Ready to cut over", "Copying key"
+REPAIR = "Copying key"
 
 
 class ImportTest(Transfer, harness.ProxyTest):
@@ -27,11 +27,6 @@ class ImportTest(Transfer, harness.ProxyTest):
     def setUp(self):
         self.cluster.flush()
         self.prepare()
-
-    def follow(self, *args, **kw):
-        process = self.start(*args, **kw)
-        self.wait_output(process, READY)
-        return process
 
     def relay(self, delay=0):
         """Returns a relay in front of the proxy, and the options that select it."""
@@ -169,17 +164,6 @@ class OneRun(ImportTest):
         self.finish(verify, 0)
         self.assertGreater(time.monotonic() - begun, 17 * 0.004 / 0.04)  # pages, their round trip, and the share
 
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_overwrite_still_applies_after_a_difference(self):
-        self.send("SET a 1")
-        follower = self.follow("--overwrite")
-        self.client().ok("SET", "a", 2)
-        self.run_cli(3, command="import verify")
-        self.send("SWAPDB 0 1")
-        self.wait_output(follower, READY, 2)
-        self.assert_equal()
-
     def test_going_back_does_not_inherit_force(self):
         keyboard, terminal = os.openpty()
         for fd in (keyboard, terminal):
@@ -210,129 +194,6 @@ class OneRun(ImportTest):
         output = self.switch(follower, "--json")
         self.assertTrue(json.loads(output[output.index("{") :])["switched"])
 
-    def test_resuming_keeps_newer_data_until_a_cutover(self):
-        self.send("SET a 1")
-        self.run_cli(0, "--no-follow")
-        new = self.client()
-        self.assertNoErrors(new.pipeline([("SET", "a", 2), ("SET", "b", 2)]))
-        follower = self.start()
-        self.wait_output(follower, "with --switch")
-        self.assertEqual(new("MGET", "a", "b"), [b"2", b"2"])
-        self.switch(follower)
-
-    def interrupt_copy(self, how):
-        self.fill("'SET', member, 'old'", 3000, "key:")
-        relay, options = self.relay()
-        relay.hold_from(b"RESTORE")
-        first = self.start("--no-follow", *options)
-        wait_until(lambda: not relay.is_open.is_set(), 30, "the first page")
-        first.send_signal(how)
-        relay.is_open.set()
-        self.assertNotEqual(first.wait(30), 0)
-
-    def test_interrupted_copy_resumes_without_an_option(self):
-        self.interrupt_copy(signal.SIGINT)
-        self.client().ok("MGET", "key:1", "key:2")
-        self.run_cli(0, "--no-follow")
-        self.assert_equal()
-
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_interrupted_copy_does_not_replace_newer_data(self):
-        names = ["added", *("key:%d" % n for n in range(1, 50))]
-        for how in (signal.SIGINT, signal.SIGKILL):
-            self.setUp()
-            self.interrupt_copy(how)
-            wait_until(lambda: self.proxy.info("clients")["connected_clients"] == "1", 30, "the last writes")
-            with self.proxy.client() as new:
-                self.assertNoErrors(new.pipeline([("SET", name, "new") for name in names]))
-                for args in (["--no-follow"], []):
-                    self.assertIn("add --overwrite", self.run_cli(1, *args))
-                    self.assertEqual(set(new("MGET", *names)), {b"new"})
-            self.assertNotIn("all keys again", self.run_cli(0, "--no-follow", "--overwrite"))
-
-    def test_run_that_was_killed_after_a_checkpoint_resumes_without_an_option(self):
-        self.send("SET a 1")
-        self.run_cli(0, "--no-follow")
-        self.send("DEBUG CHANGE-REPL-ID")
-        follower = self.follow("--overwrite")
-        self.wait_checkpoint()
-        follower.kill()
-        follower.wait()
-        self.send("INCR a")
-        self.run_cli(0, "--no-follow")
-        self.assert_equal()
-
-    def test_resuming_does_not_replay_changes_over_newer_data(self):
-        for change in ("INCR a", "DEL a"):
-            self.setUp()
-            self.send("SET a 1")
-            self.run_cli(0, "--no-follow")
-            self.client().ok("SET", "a", 7)
-            self.run_cli(0, "--no-follow")  # has nothing to write, but must not forget
-            self.send(change)
-            self.assertIn("add --overwrite", self.run_cli(1, "--no-follow"))
-            self.assertEqual(self.client()("GET", "a"), b"7")
-
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_resumed_export_does_not_take_setrange_for_a_probe(self):
-        self.client().ok("SET", "a", 1)
-        self.run_cli(0, "--no-follow", command="export")
-        self.send("SETRANGE a 0 7")
-        self.client().ok("SET", "a", 2)
-        self.assertIn("could replace newer data", self.run_cli(1, "--no-follow", command="export"))
-        self.assertEqual(self.source("GET", "a"), b"7")
-
-    def assert_write_prevents_resuming(self, *write, command="import"):
-        old, new = (self.source, self.client()) if command == "import" else (self.client(), self.source)
-        old("SET", "a", 1)
-        self.run_cli(0, "--no-follow", command=command)
-        self.assertNoErrors([new(*write)])
-        written = new("GET", "a")
-        old("SET", "a", 2)
-        self.assertIn("could replace newer data", self.run_cli(1, "--no-follow", command=command))
-        self.assertEqual(new("GET", "a"), written)
-
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_setrange_prevents_resuming(self):
-        self.assert_write_prevents_resuming("SETRANGE", "a", 0, 7)
-
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_write_without_keys_prevents_resuming(self):
-        self.assertNoErrors(self.client().pipeline([("SELECT", 1), ("SET", "a", 7)]))
-        self.assert_write_prevents_resuming("SWAPDB", 0, 1, command="export")
-
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_command_that_the_source_lacks_prevents_resuming(self):
-        self.require("MSETEX")
-        with open(os.path.join(self.directory, "renames.conf"), "w") as file:
-            file.write('rename-command MSETEX ""\n')
-        self.prepare({"include": file.name})
-        self.assert_write_prevents_resuming("MSETEX", 1, "a", 7)
-
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_resuming_does_not_replace_newer_functions(self):
-        code, new = "#!lua name=app\nredis.register_function('version', function() return %d end)", self.client()
-        self.addCleanup(new, "FUNCTION", "FLUSH")
-        self.source("FUNCTION", "LOAD", code % 7)
-        dump = self.source("FUNCTION", "DUMP")
-        for change in (("LOAD", "REPLACE", code % 1), ("DELETE", "app"), ("LOAD", code % 2), ("LOAD", "REPLACE", code % 3)):
-            self.source("FUNCTION", *change)
-            self.send("INCR a")
-            self.run_cli(0, "--no-follow")
-        for write in (("LOAD", "REPLACE", code % 7), ("RESTORE", dump, "REPLACE"), ("DELETE", "app")):
-            new.ok("FUNCTION", *write)
-            written = new("FUNCTION", "LIST", "WITHCODE")
-            self.assertIn("could replace newer data", self.run_cli(1, "--no-follow"))
-            self.assertEqual(new("FUNCTION", "LIST", "WITHCODE"), written)
-            self.run_cli(0, "--no-follow", "--overwrite")
-            self.assertEqual(new("FCALL", "version", 0), 3)
-
     @pytest.mark.core
     @pytest.mark.long
     def test_functions_that_cannot_be_listed_are_not_replaced(self):
@@ -343,7 +204,7 @@ class OneRun(ImportTest):
         self.run_cli(0, "--no-follow", command="export")  # without libraries, the permission is not needed
         old.ok("FUNCTION", "LOAD", code % 1)
         self.source("FUNCTION", "LOAD", code % 7)
-        self.assertIn("Cannot list the functions on", self.run_cli(1, "--no-follow", command="export"))
+        self.assertIn("Cannot list the functions on", self.run_cli(1, "--no-follow", *START_OVER, command="export"))
         self.assertEqual(self.source("FCALL", "version", 0), 7)
 
     @pytest.mark.core
@@ -374,44 +235,18 @@ class OneRun(ImportTest):
     def test_only_a_role_change_of_the_target_counts_as_lost_writes(self):
         """Its first replica also gives it a new replication ID."""
         self.client().ok("SET", "a", 1)
-        self.run_cli(0, "--no-follow", command="export")
+        export = self.follow(command="export")
         self.source("CONFIG", "SET", "repl-diskless-sync-delay", 0)
         with harness.Server() as other:
             other("REPLICAOF", harness.HOST, self.source.port)
             harness.wait_until(lambda: other("GET", "a"), 30, "the full sync")
-            self.run_cli(0, "--no-follow", command="export")
+            self.run_cli(0, command="export verify")
+            self.assertNotIn(AGAIN, export.output())
             other("REPLICAOF", "NO", "ONE")
-            self.source("REPLICAOF", harness.HOST, other.port)
-            self.source("REPLICAOF", "NO", "ONE")
-        self.assertIn("may have lost writes", self.run_cli(1, "--no-follow", command="export"))
-
-    def test_resuming_does_not_copy_everything_over_newer_data(self):
-        for cause in ("DEBUG CHANGE-REPL-ID", "FLUSHALL"):
-            self.setUp()
-            self.send("SET a 1")
-            self.run_cli(0, "--no-follow")
-            new = self.client()
-            self.assertNoErrors(new.pipeline([("SET", "a", 2), ("SET", "b", 2)]))
-            self.send(cause)
-            for args in (["--no-follow"], []):
-                self.assertRegex(self.run_cli(1, *args), "must copy all keys again, because .* add --overwrite")
-                self.assertEqual(new("MGET", "a", "b"), [b"2", b"2"])
-            self.run_cli(0, "--no-follow", "--overwrite")
-            self.assert_equal()
-
-    def test_switch_copies_again_after_the_backlog_overflows(self):
-        self.send("SET a 1", "CONFIG SET repl-backlog-size 16384")
-        self.run_cli(0, "--no-follow")
-        self.fill("'SET', 'a', member", 30, "x" * 20000)
-        self.assertRegex(self.run_cli(0, "--switch"), "Copying all keys again, because .*backlog holds only")
-        self.assert_equal()
-
-    def test_switch_keeps_the_copy_if_the_source_has_restarted(self):
-        self.send("SET a 1")
-        self.run_cli(0, "--no-follow")
-        self.source.restart()
-        self.assertRegex(self.run_cli(1, "--switch"), "has restarted.* add --overwrite")
-        self.assertEqual(self.client()("GET", "a"), b"1")
+            with stalled(export):
+                self.source("REPLICAOF", harness.HOST, other.port)
+                self.source("REPLICAOF", "NO", "ONE")
+        self.wait_output(export, "may have lost writes")
 
     def test_skip_verify_does_not_forget_known_differences(self):
         self.send("SET a 1")
@@ -422,10 +257,57 @@ class OneRun(ImportTest):
 
     def test_no_cutover_while_a_key_keeps_differing(self):
         self.send("SET a 1")
-        self.run_cli(0, "--no-follow")
+        follower = self.follow()
         with self.writing(self.proxy, lambda: [("INCR", "a")], backoff=0):
             self.assertIn("Cannot verify key a", self.run_cli(1, "--switch"))
         self.assertEqual(self.source.calls("client|pause"), 0)
+        self.run_cli(0, "--switch", "--skip-verify")  # as the error suggests
+        self.finish(follower, 0)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_failed_cutover_leaves_the_import_running_and_the_source_writable(self):
+        self.send("SET a 1", "SELECT 3", "SET other 1")
+        follower = self.follow("--db", "0")
+        self.assertIn("database 3 of %s also has keys" % self.source.addr, self.run_cli(1, "--db", "0", "--switch"))
+        for command, error in (("client|pause", "Cannot pause writes"), ("config|set", "Cannot set"), ("config|get", "Cannot read")):
+            self.send("ACL SETUSER default -" + command)
+            self.assertRegex(self.run_cli(1, "--db", "0", "--switch", "--force"), "(?s)%s.*still copying changes" % error)
+            self.send("ACL SETUSER default +" + command)
+            self.wait_copied(command)
+        self.assertNotIn(AGAIN, follower.output())
+        self.assertIn("To undo this, run: redis-cli", self.switch(follower, "--db", "0", "--force"))
+
+    def test_cutover_that_loses_its_connection_leaves_the_source_writable(self):
+        relay = DelayRelay(self.source.port, 0)
+        self.addCleanup(relay.listener.close)
+        address = "127.0.0.1:%d" % relay.listener.getsockname()[1]
+        follower = self.follow(source=address)
+        relay.hold_from(b"SET\r\n$21\r\nmin-replicas-to-write")
+        request = self.start("--switch", source=address)
+        wait_until(lambda: not relay.is_open.is_set(), 30, "the cutover")
+        self.send("CONFIG SET min-replicas-to-write 1000000", "CLIENT KILL TYPE normal")  # only the reply is lost
+        relay.is_open.set()
+        self.assertIn("still copying changes", self.finish(request, 1))
+        self.wait_copied("still writable")
+        self.run_cli(0, "--switch", source=address)
+        self.finish(follower, 0)
+
+    def test_no_follow_verifies_and_takes_no_requests(self):
+        self.send("SET a 1")
+        relay, options = self.relay()
+        relay.hold_from(b"TYPE")
+        copy = self.start("--no-follow", *options)
+        wait_until(lambda: not relay.is_open.is_set(), 30, "the comparison")
+        self.client().ok("SET", "a", 2)
+        with stalled(copy):
+            relay.is_open.set()
+            request = self.start("--switch", *options)
+            self.wait_output(request, "Waiting for the running import")
+        self.assertIn("accepts no requests", self.finish(request, 1))
+        self.assertIn(REPAIR, self.finish(copy, 0))
+        self.assert_equal()
+        self.send("SET writable 1")
 
     def test_canceled_request_does_not_cut_over(self):
         follower = self.follow()
@@ -487,29 +369,135 @@ class OneRun(ImportTest):
 
     def test_restarts_are_explained(self):
         self.send("SET a 1", "CONFIG SET repl-backlog-size 16384")
-        self.assertNotIn("all keys again", self.run_cli(0, "--no-follow"))
-        for cause, reason in (
+        follower = self.follow()
+        self.assertNotIn(AGAIN, follower.output())
+        for count, (cause, reason) in enumerate((
             (lambda: self.fill("'SET', 'a', member", 30, "x" * 20000), "backlog holds only 16.*CONFIG SET repl-backlog-size 64mb"),
             (lambda: self.send("DEBUG CHANGE-REPL-ID"), "new replication history"),
-            (self.cluster.flush, "database 0 on .* is empty"),
             (lambda: self.send("SWAPDB 0 1"), "ran the command 'SWAPDB'"),
-            (self.source.restart, "has restarted"),
-        ):
-            cause()
-            self.assertRegex(self.run_cli(0, "--no-follow", "--overwrite"), "Copying all keys again, because .*" + reason)
+        ), 2):  # fmt: skip
+            with stalled(follower):
+                self.send("CLIENT KILL TYPE replica")
+                cause()
+            self.wait_output(follower, READY, count)
+            self.assertRegex(follower.output(), AGAIN + ", because .*" + reason)
             self.assertEqual(self.source.info("stats")["sync_full"], "1")
             self.assert_equal()
 
     def test_vector_sets(self):
         self.require("VRANGE")
         self.fill("'VADD', 'vectors', 'VALUES', 3, i, i % 7, 1, member, 'SETATTR', '{}'", 450, "v")
-        self.run_cli(0, "--no-follow")
+        self.follow()
         self.run_cli(0, command="import verify")
         for change in (("VSETATTR", "vectors", "v99", '{"a":1}'), ("VADD", "vectors", "VALUES", 3, 0, 0, 1, "v99", "SETATTR", "{}")):
             self.client().ok(*change)
             self.assertIn("vectors: its value differs", self.run_cli(3, command="import verify"))
         self.run_cli(0, "--switch")
         self.run_cli(0, command="import verify")
+
+
+class StartingOver(ImportTest):
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_stopped_import_starts_over_only_when_told_to(self):
+        self.send("MSET a 1 deleted 1", "SELECT 1", "SET b 1")
+        new = self.client()
+        self.assertNoErrors(new.pipeline([("SELECT", 9), ("SET", "another application", 1), ("SELECT", 0)]))
+        first = self.follow()
+        self.assertIn("already running", self.run_cli(1, *START_OVER))
+        first.kill()
+        first.wait()
+        self.send("DEL deleted")
+        for args in ([], ["--switch"], ["--no-follow"]):
+            self.assertRegex(self.run_cli(1, *args), "is not empty.*add --flush-target")
+        self.assertIn("add --yes", self.run_cli(1, "--flush-target"))
+        self.assertIn("would delete 2 keys in database 0", self.run_cli(0, "--dry-run", *START_OVER))
+        self.send("ACL SETUSER default -psync")
+        self.assertIn("Cannot replicate", self.run_cli(1, *START_OVER))
+        self.assertEqual(new("DBSIZE"), 2)
+        self.send("ACL SETUSER default +psync")
+        before = self.source.calls("exists")
+        output = self.run_cli(0, "--no-follow", "--skip-verify", *START_OVER)
+        self.assertRegex(output, "(?s)deletes 2 keys in database 0.*deletes 1 key in database 1.*database 9 .* They are kept")
+        self.assertEqual(self.source.calls("exists") - before, 2, "the old keys were still there after the copy")
+        self.assert_equal()
+        self.assertEqual(new.pipeline([("SELECT", 9), ("DBSIZE",)]), [b"OK", 1])
+        self.assertEqual(os.listdir(self.directory), [])
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_repeating_a_cutover_never_deletes_newer_writes(self):
+        self.send("SET a 1")
+        undo = self.run_cli(0, "--switch", *START_OVER).split("To undo this, run: ")[1].splitlines()[0]
+        new = self.client()
+        new.ok("SET", "a", 2)
+        for args in (["--switch"], ["--switch", *START_OVER], START_OVER):
+            output = self.run_cli(1, *args)
+            self.assertIn("The cutover is already done", output)
+            self.assertIn(undo, output)
+        self.follow("--reverse", command="export")  # makes the source writable
+        self.assertIn("source of a running import or export", self.run_cli(1, "--switch", *START_OVER))
+        self.assertEqual(new("GET", "a"), b"2")
+
+    def test_repeating_an_interrupted_cutover_deletes_nothing(self):
+        self.send("SET a 1")
+        relay = DelayRelay(self.source.port, 0)
+        self.addCleanup(relay.listener.close)
+        relay.hold_from(b"UNPAUSE")
+        first = self.start("--switch", source="127.0.0.1:%d" % relay.listener.getsockname()[1])
+        wait_until(lambda: not relay.is_open.is_set(), 30, "the cutover")
+        first.kill()
+        first.wait()
+        relay.is_open.set()
+        self.run_cli(0, command="import verify")
+        self.client().ok("SET", "a", 2)
+        self.assertIn("or was interrupted", self.run_cli(1, "--switch", *START_OVER))
+        self.assertEqual(self.client()("GET", "a"), b"2")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_source_is_never_emptied(self):
+        node, key = self.cluster.nodes[0], self.cluster.key(0)
+        self.client().ok("SET", key, 1)
+        self.assertIn("the same data", self.run_cli(1, "--cluster", *START_OVER, source=node.url))
+        self.addCleanup(node, "CONFIG", "SET", "repl-diskless-sync-delay", node("CONFIG", "GET", "repl-diskless-sync-delay")[1])
+        node("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+        self.source("CONFIG", "SET", "masteruser", node.user, "masterauth", node.password)
+        self.source("REPLICAOF", harness.HOST, node.port)
+        wait_until(lambda: self.source.info("replication")["master_link_status"] == "up", 30, "the full sync")
+        for command in ("import", "export"):
+            self.assertIn("the same data", self.run_cli(1, *START_OVER, command=command))
+        self.assertEqual((node("GET", key), self.source("GET", key)), (b"1", b"1"))
+
+
+class LostConnections(ImportTest):
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_import_reconnects_to_both_sides(self):
+        self.send("SET counter 0")
+        follower, new = self.follow(), self.client()
+        for count, side in enumerate((self.source, new, self.source, new), 1):
+            with stalled(follower):
+                side("CLIENT", "KILL", "TYPE", "normal")
+            self.send("INCR counter")
+            self.wait_output(follower, "Reconnected to", count)
+            self.wait_equal()
+        self.switch(follower, "--skip-verify")
+        self.assertNotIn(AGAIN, follower.output())
+
+    def test_export_survives_a_restart_of_its_target(self):
+        self.client().ok("SET", "a", 1)
+        export = self.follow(command="export")
+        self.source.restart()
+        self.wait_output(export, READY, 2)
+        self.assert_equal()
+
+    def test_copy_is_kept_if_the_source_restarts_empty(self):
+        self.send("SET a 1")
+        follower = self.follow()
+        self.source.restart()
+        self.assertRegex(self.finish(follower, 1), "(?s)may have lost its data.*cannot be resumed")
+        self.assertEqual(self.client()("GET", "a"), b"1")
 
 
 class Source(ImportTest):
@@ -523,7 +511,7 @@ class Source(ImportTest):
             self.assertEqual(c.pipeline([("SET", "a", 1), ("WAIT", 1, 1200)])[1], 0)
         self.source.proc.terminate()
         self.source.proc.wait(20)
-        self.assertIn("is shutting down", self.finish(follower, 1))
+        self.wait_output(follower, "Waiting for %s to return" % self.source.addr)
 
     def test_source_without_diskless_sync_saves_nothing(self):
         self.send("CONFIG SET repl-diskless-sync no")
@@ -626,12 +614,12 @@ class Replay(ImportTest):
             file.write("rename-command FLUSHDB wipe\nrename-command MOVE shift\n")
         self.prepare({"include": path})
         self.send("MSET a 1 b 2")
-        self.run_cli(0, "--no-follow")
-        for commands, text in ((["shift a 1"], "have been copied"), (["wipe", "SET c 1"], "ran the command 'flushdb'"),
+        follower = self.follow("--skip-verify")
+        for commands, text in ((["shift a 1"], READY), (["wipe", "SET c 1"], "ran the command 'flushdb'"),
                                (["ACL SETUSER default -command", "wipe"], "ran an unknown command")):  # fmt: skip
             self.send(*commands)
-            self.assertIn(text, self.run_cli(0, "--no-follow", "--overwrite"))
-            self.assert_equal()
+            self.wait_output(follower, text)
+            self.wait_equal()
 
     def test_random_commands_of_every_kind(self):
         """Compares after every few commands, because a later copy of the key would hide a wrong replay."""
@@ -643,13 +631,13 @@ class Replay(ImportTest):
             return [] if isinstance(reply, ReplyError) else reply
 
         generator = Writes(harness.SEED, specs_of(self.source), 2, keys_of, sample_payloads(self.source), False)
+        follower = self.follow("--skip-verify")
         for _ in range(4 * harness.SIZE):
             commands = generator.batch()
             c.pipeline([step.argv for kind in command_generator.ALL_TYPES for step in generator.fill(kind)])
             for at in range(0, len(commands), 25):
-                self.run_cli(0, "--no-follow")
-                self.assert_equal(exact=False)
-                with self.source.client() as writer:  # A transaction never blocks, and some calls get two replies.
+                self.wait_equal(exact=False)
+                with stalled(follower), self.source.client() as writer:  # A transaction never blocks, and some calls get two replies.
                     writer.send(b"".join(harness.encode(*argv) for call in commands[at : at + 25] for argv in (["MULTI"], call, ["EXEC"])))
                     writer.cmd("ECHO", "end of batch")
                     while writer.read() != b"end of batch":
@@ -657,5 +645,8 @@ class Replay(ImportTest):
                 for key, ttl in zip(keys := c.ok("KEYS", "*"), c.pipeline([("PTTL", key) for key in keys])):
                     if 0 <= ttl < 600000:
                         c.ok("PEXPIRE", key, 3600000)
-        self.assertNotRegex(self.run_cli(0, "--switch"), REPAIR + r" (?!vectors|\S*module)")  # VADD is not always replicated
+        self.wait_equal(exact=False)
+        self.assertIn(self.start(command="import verify").wait(90 * harness.TIME_SCALE), (0, 3))
+        self.assertNotRegex(follower.output(), r"Key (?!vectors|\S*module)\S+: it")  # VADD is not always replicated
+        self.run_cli(0, "--switch")
         self.assert_equal(exact=False)

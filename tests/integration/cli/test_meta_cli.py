@@ -476,12 +476,11 @@ class Tools(AttachedTest):
     @pytest.mark.core
     @pytest.mark.long
     def test_import_from_live_server(self):
-        """Source and destination end up identical despite a flush, repeated kills and continuous writes."""
+        """Source and destination end up identical despite a flush, a kill and continuous writes."""
         source, proxy = harness.Server().start(), harness.Proxy(self.cluster.addresses())
         for process in (source.kill, proxy.stop, self.cluster.flush):
             self.addCleanup(process)
-        state = os.path.join(temp_dir("import"), "state")
-        args = ("import", source.addr, "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state, "--overwrite")
+        args = ("import", source.addr, "--proxy", "127.0.0.1:%d" % proxy.port, "--flush-target", "--yes")
         with source.client() as c:
             c.ok("SET", "flushed away", 1)
             self.assertSuccess(self.cli(*args, "--no-follow", meta=False), "All keys have been copied")
@@ -496,17 +495,11 @@ class Tools(AttachedTest):
             c.ok("XREADGROUP", "GROUP", "group", "reader", "STREAMS", "stream", ">")
 
         writer = harness.Worker(self.write_until_read_only, source)
-        argv = [bin_path("keyway-cli"), *args]
-        for _ in range(3):
-            before = os.stat(state).st_mtime_ns
-            killed = subprocess.Popen(argv, stdout=subprocess.DEVNULL)
-            wait_until(lambda before=before: os.stat(state).st_mtime_ns != before, what="the import to make progress")
-            killed.kill()
-            killed.wait()
+        self.follow_import(args).kill()
+        wait_until(lambda: source.info("replication")["connected_slaves"] == "0", what="the import to exit")
         done = self.cli(*args, "--switch", meta=False)
         self.assertSuccess(done, "is now read-only", "To undo this, run: redis-cli")
         self.assertGreater(writer.finish(), 0)
-        self.assertFalse(os.path.exists(state))
 
         with source.client() as old, proxy.client() as new:
             names = sorted(old("KEYS", "*"))
@@ -521,7 +514,7 @@ class Tools(AttachedTest):
             for name, digest in zip(names, old.ok("DEBUG", "DIGEST-VALUE", *names)):
                 self.assertEqual([digest], digests.get(name), name)
             self.assertEqual(old("XINFO", "GROUPS", "stream"), new("XINFO", "GROUPS", "stream"))
-        self.assertExit(self.cli(*args, meta=False), FAILED, "because it is not empty")
+        self.assertExit(self.cli(*args, meta=False), FAILED, "The cutover is already done")
         self.assertExit(self.cli("import", self.first.url, meta=False), FAILED, "keyway-cli attach")
 
     def test_import_from_redis_cluster(self):
@@ -530,14 +523,13 @@ class Tools(AttachedTest):
         source_proxy = harness.Proxy(source)
         for cleanup in (source.stop, source_proxy.stop, proxy.stop, self.cluster.flush):
             self.addCleanup(cleanup)
-        state = os.path.join(temp_dir("import"), "state")
-        args = ("import", source.nodes[1].url, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state)
+        args = ("import", source.nodes[1].url, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port)
         with source_proxy.client() as c:
             c.pipeline([("SET", "key:%d" % i, i, "PXAT", 4000000000000 + i) for i in range(2000)])
             c.ok("XADD", "stream", "1-1", "a", 1)
             c.ok("XGROUP", "CREATE", "stream", "group", 0)
         writer = harness.Worker(self.write_until_read_only, source_proxy)
-        self.assertSuccess(self.cli(*args, "--no-follow", meta=False), "All keys have been copied")
+        self.follow_import(args)
         slot = harness.slot_of("key:77")
         source.migrate_slot(slot, next(node for node in source.nodes if node is not source.owner(slot)))
         done = self.cli(*args, "--switch", meta=False)
@@ -551,6 +543,13 @@ class Tools(AttachedTest):
                 self.assertEqual(node("PEXPIRETIME", name), new("PEXPIRETIME", name), name)
                 self.assertEqual(node("DEBUG", "DIGEST-VALUE", name), owner("DEBUG", "DIGEST-VALUE", name), name)
             self.assertEqual(old[b"stream"]("XINFO", "GROUPS", "stream"), new("XINFO", "GROUPS", "stream"))
+
+    def follow_import(self, args):
+        """Starts an import, and waits until it is in sync."""
+        process = self.enterContext(subprocess.Popen([bin_path("keyway-cli"), *args], stdout=subprocess.PIPE, text=True))
+        self.addCleanup(process.kill)
+        self.assertTrue(any("Ready to cut over" in line for line in process.stdout))
+        return process
 
     def write_until_read_only(self, source):
         """Writes until the source becomes read-only. Returns the number of completed rounds."""

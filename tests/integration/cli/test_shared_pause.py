@@ -1,7 +1,5 @@
 """A node has one CLIENT PAUSE, which backups, cutovers and failovers share. None may end another's pause unnoticed."""
 
-import contextlib
-
 import pytest
 
 import harness
@@ -63,7 +61,6 @@ class Tools:
         proxy = harness.Proxy(self.cluster, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
         self.addCleanup(proxy.stop)
         target = self.enterContext(harness.Server())
-        self.enterContext(contextlib.chdir(harness.temp_dir("export")))
         self.node("ACL", "SETUSER", self.node.user, "-config|set")
         self.addCleanup(self.node, "ACL", "SETUSER", self.node.user, "+config|set")
         export = ("export", target.addr, "--switch", "--proxy", "127.0.0.1:%d" % proxy.port)

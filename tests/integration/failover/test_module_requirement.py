@@ -8,7 +8,7 @@ import pytest
 import harness
 import web
 from cli_harness import DEGRADED, FAILED, CliTest
-from harness import Cluster, Proxy, Server, free_port, lock_hash, slot_of, temp_dir, wait_until
+from harness import Cluster, Proxy, Server, free_port, lock_hash, slot_of, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
 
 FIX = "loadmodule"
@@ -249,8 +249,7 @@ class Locks(ModuleTest):
         self.addCleanup(destination.stop)
         proxy = Proxy(destination.addresses())
         self.addCleanup(proxy.stop)
-        state = os.path.join(temp_dir("import"), "state")
-        args = ("import", node.url, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state, "--no-follow")
+        args = ("import", node.url, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--no-follow")
         importer = harness.Worker(lambda: self.cli(*args, meta=False))
         wait_until(lambda: destination.nodes[0]("EXISTS", "free"), 30, "the import to copy the unlocked key")
         unlock(node, "held")

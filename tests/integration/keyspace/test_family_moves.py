@@ -620,7 +620,7 @@ class Moves(MovesTest):
         self.assertSuccess(export("--no-follow", secret=None), "in databases 0, 1, 2")
         for number in (1, 2, 0):
             self.c.pipeline([("SELECT", number), ("DEL", "deleted")])
-        self.assertSuccess(export("--switch"), "is now read-only")
+        self.assertSuccess(export("--switch", "--flush-target", "--yes"), "is now read-only")
         with target.client() as new:
             self.assert_counted(new, writers)
             self.assert_filled(new, 1000)
@@ -628,7 +628,7 @@ class Moves(MovesTest):
             for number in range(3):
                 old_keys, new_keys = [c.pipeline([("SELECT", number), ("KEYS", "*"), ("GET", "name")]) for c in (self.c, new)]
                 self.assertEqual((sorted(new_keys[1]), new_keys[2]), (sorted(old_keys[1]), b"%d" % number))
-        self.assertExit(export(), FAILED, "because it is not empty")
+        self.assertExit(export(), FAILED, "The cutover is already done")
 
 
 class OneShard(MovesTest):

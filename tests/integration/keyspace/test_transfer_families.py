@@ -2,26 +2,23 @@
 
 import contextlib
 import itertools
-import json
 import os
 import random
 import signal
 import subprocess
 import threading
 
-import pytest
-
 import harness
 import meta_harness
 from cli_harness import AttachedTest
 from harness import ReplyError, temp_dir, wait_until
+from import_harness import AGAIN, READY, stalled
 from meta_harness import pairs
 
 FUTURE_MS = 4_000_000_000_000
 LEARN, FORGET = ("LEARN", "bullmq", "bull:mail", "PAUSE", 60000), ("DEL", "bull:mail")
 LEARN_ALL, FORGET_ALL = ("LEARN", "bullmq", "bull:*", "PAUSE", 60000), ("DEL", "bull:*")
 SET, DEL = ("SET", "mail", "bull:{mail}:*", "FORCE"), ("DEL", "mail")
-AGAIN = "Copying all keys again"
 
 
 def contents(server):
@@ -48,7 +45,6 @@ class TransferTest(AttachedTest):
         self.c = self.enterContext(self.proxy.client(timeout=60))
         self.other = harness.Server().start()
         self.addCleanup(self.other.kill)
-        self.directory = temp_dir("transfer")
         for node in self.cluster.nodes:
             node("CONFIG", "SET", "min-replicas-to-write", 0)
         self.healthy()
@@ -73,11 +69,23 @@ class TransferTest(AttachedTest):
         argv = [harness.bin_path("keyway-cli"), *args[0].split(), self.other.addr, "--proxy", "127.0.0.1:%d" % self.proxy.port, *map(str, args[1:])]
         path = os.path.join(temp_dir("output"), "output")
         with open(path, "w") as file:
-            process = subprocess.Popen(argv, stdout=file, stderr=file, cwd=self.directory)
+            process = subprocess.Popen(argv, stdout=file, stderr=file)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
         process.output = lambda: harness.processes.read_logs([path])
         return process
+
+    def follow(self):
+        """Starts an export without verification, whose repairs would hide a wrong copy."""
+        export = self.start("export", "--skip-verify", "--share", 100)
+        wait_until(lambda: READY in export.output() or export.poll() is not None, 60, "the copy")
+        return export
+
+    def wait_equal(self, export):
+        with contextlib.suppress(AssertionError):
+            wait_until(lambda: export.poll() is not None or contents(self.proxy) == contents(self.other), 60)
+        self.assertIsNone(export.poll(), export.output())
+        self.assert_equal()
 
     def finish(self, process, status=0):
         self.assertEqual(process.wait(90 * harness.TIME_SCALE), status, process.output())
@@ -120,21 +128,19 @@ class Export:
 
     def test_while_following(self):
         self.fill(self.proxy, 2000)
-        export = self.start("export", "--share", 100)
+        export = self.follow()
         with self.writing():
             for change in self.changes * 3 + self.changes[:1]:
                 self.wait_copied(export)
                 self.change(*change)
             self.wait_copied(export)
-        export.send_signal(signal.SIGINT)
-        export.wait(60)
-        self.check_output(export.output() + self.finish(self.start("export", "--no-follow")))
-        self.assert_equal()
+        self.wait_equal(export)
+        self.check_output(export.output())
         self.finish(self.start("export verify"))
 
     def test_during_first_copy(self):
         self.fill(self.proxy, 10000)
-        export = self.start("export", "--no-follow", "--share", 2)
+        export = self.start("export", "--no-follow", "--skip-verify", "--share", 2)
         for keys, change in zip((0, 2000, 4000), self.changes * 2):
             wait_until(lambda keys=keys: self.other("DBSIZE") > keys, 60, "the copy")
             export.send_signal(signal.SIGSTOP)
@@ -145,48 +151,38 @@ class Export:
         self.check_output(self.finish(export))
         self.assert_equal()
 
-    def test_while_stopped(self):
+    def test_while_stalled(self):
         """The keys are changed under each of their names. An even number of changes leaves the same families."""
         self.fill(self.proxy, 1000)
         changes, numbers = itertools.cycle(self.changes), itertools.count()
-        self.finish(self.start("export", "--no-follow"))
+        export = self.follow()
         for count in (1, 2, 1, 2, 3):
-            for change in [None, *itertools.islice(changes, count)]:
-                if change:
-                    self.change(*change)
-                self.c.pipeline([(command, "bull:mail:%d" % next(numbers)) for command in ("INCR", "DEL", "PERSIST") * 10])
-                self.c.ok("INCR", "bull:mail:id")
-            self.check_output(self.finish(self.start("export", "--no-follow")))
-            self.assert_equal()
-
-    def test_after_a_crash(self):
-        self.fill(self.proxy, 2000)
-        with self.writing():
-            for change in self.changes * 2:
-                export = self.start("export", "--overwrite")
-                self.wait_copied(export)
-                self.change(*change)
-                export.kill()
-                export.wait()
-        self.finish(self.start("export", "--no-follow", "--overwrite"))
-        self.assert_equal()
+            with stalled(export):
+                for change in [None, *itertools.islice(changes, count)]:
+                    if change:
+                        self.change(*change)
+                    self.c.pipeline([(command, "bull:mail:%d" % next(numbers)) for command in ("INCR", "DEL", "PERSIST") * 10])
+                    self.c.ok("INCR", "bull:mail:id")
+            self.wait_equal(export)
+        self.check_output(export.output())
 
     def test_cutover(self):
         """The changes follow each other until the cluster is read-only."""
         self.fill(self.proxy, 500)
-        self.finish(self.start("export", "--no-follow"))
+        follower = self.follow()
         with self.writing():
             export = self.start("export", "--switch")
             for change in self.changes * 10:
                 if export.poll() is not None or isinstance(self.c("KEYWAY", "FAMILY", *change), ReplyError):
                     break
-            self.check_output(self.finish(export))
+            self.finish(export)
+            self.check_output(self.finish(follower))
         self.assert_equal()
 
     def test_large_key_moves_during_its_copy(self):
         for first in range(0, 4000, 500):
             self.c.ok("RPUSH", "bull:mail:failed", *(b"%010000d" % i for i in range(first, first + 500)))
-        export = self.start("export", "--no-follow", "--share", 5)
+        export = self.start("export", "--no-follow", "--skip-verify", "--share", 5)
         wait_until(lambda: self.other("EXISTS", "bull:mail:failed"), 60, "the first part")
         export.send_signal(signal.SIGSTOP)
         self.assertLess(self.other("LLEN", "bull:mail:failed"), 4000)
@@ -199,18 +195,14 @@ class Export:
 class ExportWithSetFamily(Export, TransferTest):
     changes = [SET, DEL]
 
-    def start(self, command, *args):
-        """Each of these changes makes a resumed export copy all keys again."""
-        return super().start(command, *args, *["--overwrite"] * (command == "export"))
-
     def test_name_changes_its_meaning(self):
         self.c.pipeline([("SET", "bull:{mail}:1", "tagged"), ("SET", "bull:{mail}:2", "deleted")])
-        self.finish(self.start("export", "--no-follow"))
-        self.c.ok("DEL", "bull:{mail}:2")
-        self.change(*SET)
-        self.assertIn(AGAIN, self.finish(self.start("export", "--no-follow")))
-        self.assertEqual(self.other("KEYS", "*"), [b"bull:mail:1"])
-        self.assertNotIn(AGAIN, self.finish(self.start("export", "--no-follow")))
+        export = self.follow()
+        with stalled(export):
+            self.c.ok("DEL", "bull:{mail}:2")
+            self.change(*SET)
+        self.wait_equal(export)
+        self.assertEqual((self.other("KEYS", "*"), export.output().count(AGAIN)), ([b"bull:mail:1"], 1))
 
 
 class ExportWithLearnedFamily(Export, TransferTest):
@@ -224,12 +216,14 @@ class ExportWithLearnedFamily(Export, TransferTest):
         self.change("SET", "own", "own:{*}:*")
         self.fill(self.proxy, 100)
         self.fill(self.proxy, 1000, "other")
-        self.finish(self.start("export", "--no-follow"))
+        export = self.follow()
         for change in (LEARN_ALL, LEARN, FORGET, FORGET_ALL):
-            self.change(*change)
-            self.c.ok("INCR", "bull:mail:0")
-            self.assertLessEqual(json.loads(self.finish(self.start("export", "--no-follow", "--json")))["copied"], 300)
-            self.assert_equal()
+            before = self.other.calls("restore")
+            with stalled(export):
+                self.change(*change)
+                self.c.ok("INCR", "bull:mail:0")
+            self.wait_equal(export)
+            self.assertLessEqual(self.other.calls("restore") - before, 300)
 
     def test_automatic_learning(self):
         self.fill(self.proxy, 2000, "bull:auto")
@@ -239,9 +233,8 @@ class ExportWithLearnedFamily(Export, TransferTest):
         wait_until(lambda: self.c.ok("RPOPLPUSH", "bull:auto:wait", "bull:auto:active") and self.c.ok("RPOPLPUSH", "bull:auto:active", "bull:auto:wait") and self.families(), 60, "learning")
         self.c.ok("DEL", "bull:auto:7")
         self.wait_copied(export)
-        export.send_signal(signal.SIGINT)
-        export.wait(60)
-        self.check_output(export.output() + self.finish(self.start("export", "--switch")))
+        self.finish(self.start("export", "--switch"))
+        self.check_output(self.finish(export))
         self.assert_equal()
 
 
@@ -279,7 +272,6 @@ class Import(TransferTest):
         self.assertEqual(self.families(), expected)
         self.assertGreater(max(node("DBSIZE") for node in self.cluster.nodes), 30000)
         self.assert_equal()
-        self.assertNotIn("job queues", self.finish(self.start("import", "--no-follow")))
 
     def test_many_queues_share_a_family(self):
         self.write([("HSET", "bull:q%d:meta" % i, "opts.maxLenEvents", 1) for i in range(300)] + self.QUEUES[1:2])
@@ -294,37 +286,6 @@ class Import(TransferTest):
         self.finish(self.start("import", "--no-follow", "--db", 2, "--into", 0))
         self.assertEqual(self.families(), ["shop:orders"])
 
-    def test_only_the_writes_of_clients_prevent_resuming(self):
-        def probes():
-            return sum(node.calls("eval") for node in self.cluster.nodes)
-
-        self.other("MSET", "a", 1, "b", 1)
-        self.finish(self.start("import", "--no-follow"))
-        before = probes()
-        self.cli("doctor")
-        wait_until(lambda: probes() > before, 30, "a write probe")
-        self.other("INCR", "a")
-        self.finish(self.start("import", "--no-follow"))
-        self.other("INCR", "a")
-        self.c.ok("RENAME", "b", "a")  # runs inside the module
-        self.assertIn("could replace newer data", self.finish(self.start("import", "--no-follow"), 1))
-
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_numbered_database_resumes_in_a_busy_cluster(self):
-        def resume(status):
-            self.other("INCR", "a")
-            return self.finish(self.start("import", "--no-follow", "--into", 3), status)
-
-        resume(0)
-        busy, idle = self.cluster.owner(harness.slot_of("db3q")), self.cluster.primary_of(0)
-        key = self.cluster.key(1)
-        for command in (("SET", key, 1), ("SELECT", 4), ("SET", "a", 1), ("SELECT", 3), ("MGET", "a"), ("DUMP", "a"), ("KEYS", "*")):
-            self.c.ok(*command)
-        for source, target in ((busy, idle), (idle, busy)):
-            self.cli("reshard", "--only", harness.slot_of(key), "--from", source.addr, "--to", target.addr)
-        resume(0)
-        self.assertEqual(self.c("GET", "a"), b"2")
 
     def test_queue_that_fits_on_no_shard(self):
         limit = 40 << 20
@@ -352,8 +313,7 @@ class Import(TransferTest):
         self.addCleanup(destination.stop)
         proxy = harness.Proxy(destination.addresses())
         self.addCleanup(proxy.stop)
-        done = self.cli("import", self.cluster.nodes[0].url, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--no-follow",
-                        "--state", os.path.join(self.directory, "state"), meta=False)
+        done = self.cli("import", self.cluster.nodes[0].url, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--no-follow", meta=False)
         self.assertExit(done, 1, "Cannot copy key bull:mail:wait", "reserved for Keyway")
         self.assertEqual(list(contents(proxy)), [b"plain"])
 
@@ -364,25 +324,6 @@ class Import(TransferTest):
         self.assertRegex(self.finish(self.start("import", "--no-follow")), "0 of 1 created. First error: .*'bull:mail'.*family-learning")
         self.assertEqual(self.families(), [])
         self.assert_equal()
-
-
-class ImportIntoSpreadDatabase(TransferTest):
-    """The shards record 'databases-spread', so this needs its own cluster."""
-
-    def test_every_kind_of_write_to_a_numbered_database_prevents_resuming(self):
-        self.proxy = harness.Proxy(self.cluster, {"databases-spread": "5"})
-        self.addCleanup(self.proxy.stop)
-        c = self.enterContext(self.proxy.client(timeout=60))
-        self.other("MSET", "a", 1, "b", 1)
-        for database in (3, 5):
-            args = ("import", "--no-follow", "--into", database)
-            c.ok("SELECT", database)
-            for write in (("SETRANGE", "a", 0, 7), ("EVAL", "return redis.call('SET', KEYS[1], 7)", 1, "a"), ("DEL", "a")):
-                self.finish(self.start(*args, "--overwrite"))
-                c.ok(*write)
-                self.other("SET", "a", 2)
-                self.assertIn("could replace newer data", self.finish(self.start(*args), 1))
-                self.assertIn(c("GET", "a"), (b"7", None))
 
 
 class Reports(TransferTest):

@@ -1,0 +1,202 @@
+/*
+ * Keeps a job running when it loses a server. A lost connection fails the job, which leaves every unfinished key
+ * queued. The job then waits for that server, or for the new primary of a source's shard, reconnects, and clears the
+ * error.
+ *
+ * The target has no write beyond the stream's offset. If a source accepts PSYNC for that offset, it therefore has all
+ * that was copied. Otherwise, all keys are copied again, unless the target may have the only copy of the data.
+ */
+#include <string.h>
+
+#include "base/clock.h"
+#include "cli/connect/link.h"
+#include "cli/import/job.h"
+#include "cli/lib/process.h"
+#include "cli/lib/report.h"
+#include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
+
+enum { TIMEOUT_MS = 1000, POLL_MS = 50, WAIT_MS = 300000 };
+enum { RECONNECTS_MAX = 10, STABLE_MS = 60000 }; /* a connection that lasts this long resets the count */
+enum { RESTART_WAIT_MS = 30000 };                /* for a replica to replace a primary that has restarted */
+
+/* ---- Both sides */
+
+static bool is_broken(const redisContext *link) {
+    return link != NULL && link->err != 0;
+}
+
+static bool is_serving(const char *info) {
+    return kw_redis_info_is(info, "loading", "0") && kw_redis_info_find(info, "shutdown_in_milliseconds") == NULL;
+}
+
+static bool may_wait(uint64_t begun_ms) {
+    return kw_clock_ms() - begun_ms < WAIT_MS && !kw_cli_screen_interrupted();
+}
+
+/* The job's own commands could break its connection forever, for example by exceeding a buffer limit. */
+static bool may_reconnect(struct kw_import_reconnects *reconnects) {
+    if (kw_clock_ms() - reconnects->last_ms >= STABLE_MS) reconnects->count = 0;
+    reconnects->last_ms = kw_clock_ms();
+    return ++reconnects->count <= RECONNECTS_MAX;
+}
+
+/* Points the keys of one source at the current connections. */
+static void relink_keys(struct kw_import *import) {
+    struct kw_import_job *job = import->job;
+    const struct kw_import_set *sets[] = {&job->tracked,     &import->changed, &import->rejected,    &import->postponed,
+                                          &import->suspects, &import->busy,    &import->unreplicated};
+    for (size_t i = 0; i < KW_ARRAY_LEN(sets); i++) {
+        for (struct kw_import_key *key = sets[i]->first; key != NULL; key = key->next) {
+            if (key->source != import) continue;
+            key->from = kw_import_source_link(import, key->database);
+            key->to = kw_import_target_link(job, key->into);
+        }
+    }
+}
+
+/* A comparison has missed the keys that it was reading. */
+static void clear_error(struct kw_import_job *job) {
+    job->error[0] = job->progress.status[0] = '\0';
+    if (job->verification.verdict == KW_IMPORT_VERIFYING) job->verification.verdict = KW_IMPORT_UNVERIFIED;
+}
+
+/* ---- The target */
+
+static bool is_target_lost(const struct kw_import_job *job) {
+    bool is_lost = is_broken(job->control);
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) is_lost |= is_broken(job->targets[i]);
+    return is_lost;
+}
+
+/* The target may not have read all commands of a lost connection yet. Closing it there discards them. */
+static bool close_writers(const struct kw_import_job *job, redisContext *link, char error[KW_CLI_LINK_ERROR_SIZE]) {
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) {
+        const struct kw_import_writer *writer = &job->writers[i];
+        if (job->targets[i] != NULL &&
+            !kw_cli_link_succeeds(link, error, KW_CLI_LINK_ERROR_SIZE, "CLIENT KILL ID %lld ADDR %s", writer->id,
+                                  writer->address))
+            return false;
+    }
+    return true;
+}
+
+/* Returns true once the target serves commands, and has none left from the lost connections. */
+static bool await_target(struct kw_import_job *job) {
+    const struct kw_import_options *options = job->options;
+    for (uint64_t begun_ms = kw_clock_ms(); may_wait(begun_ms); kw_process_pause_ms(POLL_MS)) {
+        char error[KW_CLI_LINK_ERROR_SIZE];
+        redisContext *link =
+            kw_cli_link_open_at(&options->target_login, options->target, TIMEOUT_MS, error, sizeof(error));
+        bool is_back = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING") &&
+                       (!job->in_doubt || close_writers(job, link, error));
+        redisFree(link);
+        if (is_back) return true;
+        kw_import_show_status(job, "Waiting for %s to return (%s).", options->target, error);
+        kw_import_watch_sources(job);
+    }
+    return false;
+}
+
+/* Returns false if the job must stop. If the target has lost writes, the next check of its history finds out. */
+static bool reconnect_target(struct kw_import_job *job) {
+    KW_ASSERT(job->pipeline.count == 0);
+    if (!may_reconnect(&job->reconnects) || !await_target(job)) return false;
+    job->in_doubt = job->in_doubt && job->options->target_is_proxy; /* only a proxy has passed them on */
+    clear_error(job);
+    kw_import_disconnect_target(job);
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) {
+        if (job->claimed >> i & 1) (void)kw_import_target_link(job, i);
+    }
+    for (unsigned i = 0; i < job->count; i++) relink_keys(&job->sources[i]);
+    kw_import_clear_progress();
+    if (!kw_import_failed(job)) kw_report_progress("Reconnected to %s.", job->options->target);
+    return true;
+}
+
+/* ---- The sources */
+
+/* A standalone source may be a replica. */
+static bool is_usable_source(const struct kw_import_job *job, const char *info) {
+    return is_serving(info) && (job->topology == NULL || kw_redis_info_is(info, "role", "master"));
+}
+
+static bool is_source_lost(struct kw_import *import) {
+    bool is_lost = is_broken(import->feed);
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) is_lost |= is_broken(import->links[i]);
+    return is_lost || !is_usable_source(import->job, kw_import_source_info(import, "default"));
+}
+
+/* Sets the source's address, and returns the reply to INFO there, which the caller frees. Returns NULL on failure. */
+static redisReply *await_source(struct kw_import *import, bool *has_restarted) {
+    struct kw_import_job *job = import->job;
+    char error[KW_CLI_LINK_ERROR_SIZE];
+    for (uint64_t begun_ms = kw_clock_ms(); may_wait(begun_ms); kw_process_pause_ms(POLL_MS)) {
+        const struct kw_topo_node *node = job->topology != NULL ? kw_import_find_primary(import) : NULL;
+        if (job->topology != NULL && node == NULL) break;
+        const char *address = node != NULL ? node->addr : import->address;
+        redisReply *reply = kw_cli_link_ask(&job->options->source_login, address, TIMEOUT_MS, "INFO", error);
+        const char *info = kw_redis_string(reply);
+        *has_restarted = strcmp(address, import->address) == 0 && !kw_redis_info_is(info, "run_id", import->run_id);
+        bool awaits_failover =
+            *has_restarted && node != NULL && node->replica_count > 0 && kw_clock_ms() - begun_ms < RESTART_WAIT_MS;
+        if (is_usable_source(job, info) && !awaits_failover) {
+            if (node != NULL) memcpy(import->address, node->addr, sizeof(import->address));
+            return reply;
+        }
+        freeReplyObject(reply);
+        kw_import_show_status(
+            job, node != NULL ? "Waiting for primary %s to return or be replaced." : "Waiting for %s to return.",
+            import->address);
+        kw_import_watch_sources(job);
+    }
+    return NULL;
+}
+
+static void reopen_source(struct kw_import *import, bool is_same_process) {
+    kw_import_disconnect(import);
+    if (kw_import_open(import) && !kw_import_feed_open(import))
+        kw_import_fail(import->job, "Cannot replicate from %s.", import->address);
+    relink_keys(import);
+    import->has_target_offset = false;
+    if (!is_same_process) kw_import_phase_begin(import, import->phase); /* a SCAN cursor is valid only in one process */
+}
+
+/* Returns false if the job must stop. */
+static bool reconnect_source(struct kw_import *import) {
+    struct kw_import_job *job = import->job;
+    bool has_restarted = false;
+    redisReply *reply = await_source(import, &has_restarted);
+    if (reply == NULL) return false;
+    bool has_history = kw_redis_info_is(reply->str, "master_replid", import->replid) ||
+                       kw_redis_info_is(reply->str, "master_replid2", import->replid);
+    bool is_same_process = kw_redis_info_is(reply->str, "run_id", import->run_id);
+    freeReplyObject(reply);
+    if (is_same_process && !may_reconnect(&import->reconnects)) return false;
+    clear_error(job);
+    reopen_source(import, is_same_process);
+    if ((has_restarted || !has_history) && (job->needs_rescan || kw_import_failed(job))) {
+        job->error[0] = '\0';
+        return kw_import_fail(job,
+                              "The %s stopped because %s may have lost its data in a restart or failover. The copy on "
+                              "%s was kept. Before you delete it, check that %s still has all its data.",
+                              job->options->noun, import->address, job->options->target, job->options->source_name);
+    }
+    kw_import_clear_progress();
+    if (!kw_import_failed(job))
+        kw_report_progress(job->topology != NULL ? "Reconnected to a shard. Its primary is now %s."
+                                                 : "Reconnected to %s.",
+                           import->address);
+    return true;
+}
+
+void kw_import_reconnect(struct kw_import_job *job) {
+    while (kw_import_failed(job) && is_target_lost(job)) {
+        if (!reconnect_target(job)) return;
+    }
+    for (unsigned i = 0; i < job->count; i++) {
+        while (kw_import_failed(job) && is_source_lost(&job->sources[i])) {
+            if (!reconnect_source(&job->sources[i])) return;
+        }
+    }
+}
