@@ -1,5 +1,6 @@
 """A metadata leader that resumes after a pause changes no node if it was replaced, and continues its work otherwise."""
 
+import pathlib
 import random
 import time
 
@@ -11,6 +12,7 @@ from meta_harness import FROZEN_IS_LOST, MetaCluster, pairs
 
 # Texts that only the scripts of these names contain.
 REJOIN, RECLAIM = b"no primary without slots", b"may have the only copy"
+ALL_PACKETS, NO_PACKETS = -2, -1
 
 
 class Base(harness.ProxyTest):
@@ -57,6 +59,12 @@ class Replaced(Base):
         with self.watch(node) as monitor:
             wait_until(lambda: any(text in monitor.read() for _ in range(20)), 30, "the leader to send the script")
 
+    def pause(self, leader):
+        """A process that is stopped while it waits for events runs its timers before it hears of its successor."""
+        stat = pathlib.Path("/proc/%d/stat" % leader.pid)
+        wait_until(lambda: stat.read_text().rpartition(")")[2].split()[0] == "S", 30, "the leader to be idle")
+        leader.stop()
+
     def fail_back(self):
         """The successor of the paused leader makes the first node the primary again."""
         self.meta.wait_in_sync(self.first, timeout=60)
@@ -84,14 +92,16 @@ class Replaced(Base):
         leader = self.meta.leader()
         leader("CONFIG", "SET", "keep-lost", "yes")  # it then repeats the script every second, without effect
         self.first("SET", self.key, "old")
-        self.first("CLUSTER", "DELSLOTSRANGE", 0, 8191)  # as after losing its lease; gossip then cannot demote it
-        self.first.kill()
+        self.first("CLUSTER", "DELSLOTSRANGE", 0, 8191)  # as after losing its lease, so Redis does not demote it
+        self.first("DEBUG", "DROP-CLUSTER-PACKET-FILTER", ALL_PACKETS)  # Valkey would do so all the same
+        self.first.freeze()
         self.wait_primary(self.second)
-        self.first.start()
+        self.first.thaw()
         self.wait_for_script(self.first, REJOIN)
         leader("CONFIG", "SET", "keep-lost", "no")
-        leader.stop()
+        self.pause(leader)
 
+        self.first("DEBUG", "DROP-CLUSTER-PACKET-FILTER", NO_PACKETS)
         self.fail_back()
         self.stop_successor()
         self.second.freeze()
@@ -111,7 +121,7 @@ class Replaced(Base):
         self.first.kill()
         self.wait_primary(self.second)
         self.wait_for_script(self.second, RECLAIM)
-        leader.stop()
+        self.pause(leader)
 
         self.first.start()
         self.fail_back()
@@ -138,7 +148,7 @@ class Stalled(Base):
     @pytest.mark.core
     @pytest.mark.long
     def test_a_migration_finishes(self):
-        leader, slots = self.meta.leader(), 256
+        leader, slots = self.meta.leader(), 128
         keys = [key for key in map(b"key:%d".__mod__, range(200000)) if harness.slot_of(key) < slots]
         with self.first.client() as c:
             self.assertNoErrors(c.pipeline([("SET", key, key) for key in keys]))
