@@ -65,15 +65,15 @@
           environment: "{{ keyway_cli_environment }}"
           changed_when: true
 
-        # The last three messages mean that the import is waiting for the operator.
+        # Both messages mean that the import is waiting for the operator.
         - name: Wait until the copy is verified
           ansible.builtin.shell:
             cmd: |
               while systemctl is-active --quiet {{ keyway_import_unit }} &&
-                ! grep -qE 'Ready to cut over|Still copying changes|still copying changes|cannot be copied' {{ keyway_import_log }}; do
+                ! grep -qi -e 'still copying changes' -e 'that cannot be copied' {{ keyway_import_log }}; do
                 sleep 1
               done
-              grep -vE '^(Copying|Verifying|Checking for deleted keys|Replicating changes): ' {{ keyway_import_log }}
+              grep -v -e '^Copying: ' -e '^Checking for deleted keys: ' -e '^Verifying: ' -e '^Replicating changes: ' {{ keyway_import_log }}
               systemctl is-active --quiet {{ keyway_import_unit }}
           register: keyway_import_copy
           changed_when: false
@@ -95,7 +95,9 @@
         - name: Verify the copy, and cut over if requested
           when: keyway_import_switches or keyway_import_state.rc == 0 or 'Ready to cut over' not in keyway_import_copy.stdout
           ansible.builtin.command:
-            cmd: keyway-cli import {{ '' if keyway_import_switches else 'verify' }} {{ keyway_import_arguments }} {{ '--switch' if keyway_import_switches else '' }}
+            cmd: >-
+              keyway-cli import {{ '' if keyway_import_switches else 'verify' }} {{ keyway_import_arguments }}
+              {{ '--switch' if keyway_import_switches else '' }}
           environment: "{{ keyway_cli_environment }}"
           register: keyway_import_request
           changed_when: keyway_import_switches
