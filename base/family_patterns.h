@@ -69,6 +69,13 @@ static inline struct kw_arg kw_patterns_strip_learned(struct kw_arg stored) {
     return (struct kw_arg){stored.data + KW_PATTERN_GROWTH, stored.len - KW_PATTERN_GROWTH};
 }
 
+/* Identifies a list of families by the text of its lines, between a proxy and a node. This is 64-bit FNV-1a. */
+static inline uint64_t kw_patterns_digest(struct kw_arg lines) {
+    uint64_t digest = 14695981039346656037ULL;
+    for (size_t i = 0; i < lines.len; i++) digest = (digest ^ (unsigned char)lines.data[i]) * 1099511628211ULL;
+    return digest;
+}
+
 struct kw_patterns {
     bool first_bytes[256];     /* a name or a stored name that starts with this byte may match */
     uint64_t head_lengths;     /* a bit for each length of the literal text with which some pattern's names start */

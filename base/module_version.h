@@ -5,7 +5,7 @@
  * Shown by MODULE LIST. Increase it only if the commands or the rules of the filter change incompatibly. For a rolling
  * upgrade, the programs of that release must then accept the previous version too.
  */
-#define KW_MODULE_VERSION 16
+#define KW_MODULE_VERSION 17
 
 #define KW_MODULE_QUOTE(number) #number
 #define KW_MODULE_TEXT(number)  KW_MODULE_QUOTE(number)

@@ -1,6 +1,10 @@
 /*
- * Enforces the key families, so that no proxy can use a key under an outdated name. docs/decisions/0013-families.md
- * describes the protocol, and family_move.c copies the keys.
+ * Enforces the key families. This is the only place that decides whether a request's names are current, and the filter
+ * passes every request through it. docs/decisions/0013-families.md describes the protocol, and family_move.c copies the
+ * keys. Most requests are judged by the keys that they name. A proxy puts a tag in front of the others:
+ *
+ *   KW.KNOWN:serial:digest command ...   a listing depends on all names, so the proxy must know the node's families
+ *   KW.WATCH: EXEC key ...               the transaction also depends on these watched keys
  *
  *   KW.FAMILIES serial     returns any later serial, the lines of its families, and the record of their change
  *   KW.HIDES name          returns 1 if the change hides this key
@@ -33,13 +37,15 @@ static const char *const phase_names[PHASES] = {"settled", "scanning", "copying"
                                                 "frozen",  "cleaning", "discarding"};
 
 kw_move_phase kw_families_phase;
-bool kw_has_families, kw_families_are_stale;
+bool kw_has_families, kw_families_are_stale, kw_families_may_be_reset;
 
-static uint64_t stored_serial; /* of the state in the function library, or 0 */
+static uint64_t stored_serial;  /* of the state in the function library, or 0 */
+static bool is_library_foreign; /* it dates from before CLUSTER RESET, and has yet to be deleted */
 static struct {
     kw_arena arena; /* owns everything below */
     kw_text fields[STATE_FIELDS];
     uint64_t serial, step;
+    uint64_t digest; /* of the lines, unless the serial is 0 */
     const struct kw_patterns *from, *to, *active;
 } state;
 
@@ -147,11 +153,9 @@ static bool may_be_replicated(rm_command *command, int flags) {
     return flags & RM_IS_LOADING || (flags & RM_IS_REPLICA && (!info || info->may_replicate));
 }
 
-/* While the names change, a listing could show a key twice, and a flush could miss the part that is in flight. */
-static bool needs_all_keys(kw_text name, int flags) {
-    if (kw_text_is(name, "flushall") || kw_text_is(name, "flushdb")) return true;
-    return !(flags & RM_IN_SCRIPT) && (kw_text_is(name, "scan") || kw_text_is(name, "keys") ||
-                                       kw_text_is(name, "randomkey") || kw_text_is(name, "dbsize"));
+/* A flush could miss the keys that are in flight. */
+static bool is_flush(kw_text name) {
+    return kw_text_is(name, "flushall") || kw_text_is(name, "flushdb");
 }
 
 /* The move can neither read nor write some keys of a migrating slot. */
@@ -164,9 +168,8 @@ static bool rejects_keys(rm_command *command, int argc, int *slot) {
     kw_text name = kw_argument(command, 0);
     int flags = rm.GetContextFlags(kw_context), count = 0;
     bool in_script = flags & RM_IN_SCRIPT;
-    bool rejects = (kw_families_phase == KW_MOVE_FROZEN && needs_all_keys(name, flags)) ||
+    bool rejects = (kw_families_phase == KW_MOVE_FROZEN && is_flush(name)) ||
                    (kw_families_phase >= KW_MOVE_COPYING && starts_migration(command, argc, flags));
-    if (kw_text_is(name, "watch") && is_pausing()) return false;
     /* A slot migration also copies the keys that no client can reach. */
     if (may_be_replicated(command, flags) || kw_text_is(name, "migrate") || kw_text_is(name, "restore-asking"))
         return false;
@@ -199,6 +202,44 @@ bool kw_families_filter(rm_command *command, int *slot) {
     return is_suspect && rejects_keys(command, argc, slot);
 }
 
+/*
+ * A proxy that has missed a change would omit the moved keys from a listing, or show their copies. A replica that has
+ * missed one would report the moved keys as missing.
+ *
+ * A primary can be behind the proxy too, but only by a change that has renamed nothing yet. The new families are
+ * recorded while all primaries are frozen. A frozen node admits no listing, because others may already show the new
+ * names.
+ */
+static bool knows_families(uint64_t serial, uint64_t digest) {
+    if (kw_families_phase == KW_MOVE_FROZEN) return false;
+    if (state.serial && digest == state.digest) return true;
+    return kw_server_is_replica() ? !serial && !state.serial : serial >= state.serial;
+}
+
+/*
+ * The server sees no write to a watched key once it has another name. If the key is missing, the move does not even
+ * delete it. While the node is only draining, no other has accepted a new name yet, so a transaction can still finish.
+ */
+static bool is_watch_lost(kw_text key) {
+    return kw_has_families && (kw_families_block(key, true) || is_outdated(key));
+}
+
+kw_families_verdict kw_families_check_tag(rm_command *command, kw_text tag) {
+    uint64_t serial, digest;
+    if (kw_text_equals(tag, KW_TEXT("KW.WATCH:")) && kw_argument_is(command, 1, "exec")) {
+        bool is_lost = false;
+        for (int i = rm.CommandFilterArgsCount(command) - 1; i > 1; i--) {
+            is_lost = is_lost || is_watch_lost(kw_argument(command, i));
+            rm.CommandFilterArgDelete(command, i);
+        }
+        return is_lost ? KW_NAMES_OUTDATED : KW_NAMES_CURRENT;
+    }
+    bool is_valid = kw_text_skip(&tag, "KW.KNOWN:") && kw_text_read_number(&tag, INT64_MAX, &serial) &&
+                    kw_text_skip(&tag, ":") && kw_text_to_number(tag, UINT64_MAX, &digest);
+    if (!is_valid) return KW_NAMES_UNTAGGED;
+    return knows_families(serial, digest) ? KW_NAMES_CURRENT : KW_NAMES_OUTDATED;
+}
+
 /* ---- The state */
 
 static const struct kw_patterns *index_patterns(kw_text encoded) {
@@ -222,6 +263,7 @@ static uint64_t apply(const kw_text fields[STATE_FIELDS]) {
     for (int i = 0; i < STATE_FIELDS; i++) state.fields[i] = kw_arena_copy(&state.arena, fields[i]);
     state.serial = serial;
     state.step = step;
+    state.digest = kw_patterns_digest(arg_of(state.fields[LINES]));
     state.to = index_patterns(state.fields[TO]);
     state.from = phase == KW_MOVE_SETTLED ? state.to : index_patterns(state.fields[FROM]);
     state.active = phase == KW_MOVE_CLEANING ? state.to : state.from;
@@ -240,6 +282,7 @@ static bool store(rm_context *context) {
     bool stored = kw_call_succeeded(rm.Call(context, "FUNCTION", "E!ccb", "LOAD", "REPLACE", code.bytes, code.length),
                                     "store the key families");
     stored_serial = stored ? state.serial : 0;
+    if (stored) is_library_foreign = false;
     kw_arena_clear(&arena);
     return stored;
 }
@@ -253,15 +296,35 @@ static bool is_of_this_cluster(kw_arena *arena, kw_list fields) {
            rm.GetClusterNodeInfo(kw_context, author.bytes, NULL, NULL, NULL, NULL) == RM_OK;
 }
 
-/* A node gets a new ID when it is removed. The next cluster that it joins must not adopt its families. */
-static void forget_after_reset(void) {
-    static char last_id[RM_NODE_ID_LENGTH];
-    const char *id = rm.GetMyClusterID ? rm.GetMyClusterID() : NULL;
-    if (!id || memcmp(id, last_id, sizeof last_id) == 0) return;
-    memcpy(last_id, id, sizeof last_id);
+/* A soft reset keeps the node's ID, and any reset can fail. Success leaves the node without peers and without slots. */
+static bool is_in_no_cluster(void) {
+    bool is_cluster_node = rm.GetClusterSize && rm.GetContextFlags(kw_context) & RM_IS_CLUSTER;
+    if (!is_cluster_node || rm.GetClusterSize() > 1) return false;
+    kw_node_table table;
+    bool was_calling = kw_is_calling;
+    kw_is_calling = true; /* the filter calls this for CLUSTER commands */
+    bool has_table = kw_node_table_read(&table, 0, NULL);
+    kw_is_calling = was_calling;
+    return has_table && kw_slots_are_empty(&table.own);
+}
+
+/* The next cluster that the node joins would adopt its families if their serial is higher, and lose sight of its keys.
+ */
+void kw_families_check_reset(void) {
+    if (!kw_families_may_be_reset || !state.serial || !is_in_no_cluster()) return;
+    is_library_foreign = stored_serial != 0;
     kw_families_phase = KW_MOVE_SETTLED;
     kw_has_families = false;
     state.serial = stored_serial = state.fields[SERIAL].length = 0;
+}
+
+/* Otherwise, a restart would bring the families back. A replica's libraries are replaced by those of its primary. */
+static void delete_foreign_library(void) {
+    if (!is_library_foreign || rm.AvoidReplicaTraffic()) return;
+    is_library_foreign = false;
+    if (kw_server_is_replica()) return;
+    (void)kw_call_succeeded(rm.Call(kw_context, "FUNCTION", "E!cc", "DELETE", LIBRARY),
+                            "delete the key families of the former cluster");
 }
 
 /*
@@ -269,8 +332,7 @@ static void forget_after_reset(void) {
  * atomic migration has brought another primary's copy, which would become invalid once its author leaves the cluster.
  */
 void kw_families_reload(void) {
-    forget_after_reset();
-    if (!kw_families_are_stale || kw_server_is_busy()) return;
+    if (!kw_families_are_stale || is_library_foreign || kw_server_is_busy()) return;
     kw_families_are_stale = false; /* the filter also sees the call below */
     kw_arena arena = {0};
     kw_buffer decoded = {.arena = &arena};
@@ -289,6 +351,15 @@ void kw_families_reload(void) {
         stored_serial = is_of_this_cluster(&arena, fields) ? apply(fields.items) : 0;
     kw_families_are_stale = kw_pause_has_postponed(); /* the command that changes the library may not have run */
     kw_arena_clear(&arena);
+}
+
+void kw_families_on_loop(void) {
+    if ((kw_families_may_be_reset || is_library_foreign) && !kw_server_is_busy()) {
+        kw_families_check_reset();
+        kw_families_may_be_reset = false;
+        delete_foreign_library();
+    }
+    kw_families_reload();
 }
 
 void kw_families_print_info(rm_info_context *info) {

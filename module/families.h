@@ -20,8 +20,11 @@ typedef enum {
 } kw_move_phase;
 
 extern kw_move_phase kw_families_phase;
-extern bool kw_has_families;       /* only families.c changes these two */
-extern bool kw_families_are_stale; /* set it when the function libraries may have changed */
+extern bool kw_has_families;          /* only families.c changes these two */
+extern bool kw_families_are_stale;    /* set it when the function libraries may have changed */
+extern bool kw_families_may_be_reset; /* set it when CLUSTER RESET may be about to run */
+
+typedef enum { KW_NAMES_UNTAGGED, KW_NAMES_CURRENT, KW_NAMES_OUTDATED } kw_families_verdict;
 
 rm_command_fn kw_families_command, kw_hides_command;
 /* Applies and stores the arguments of KW.MOVE SET. Returns an error, or NULL. */
@@ -35,6 +38,10 @@ bool kw_families_hide(kw_text name);
 bool kw_families_name_job(kw_text name);
 /* Reads the state if it is stale. Call it only between commands. */
 void kw_families_reload(void);
+/* Forgets the families if CLUSTER RESET has succeeded. Call it before the node can get peers or slots again. */
+void kw_families_check_reset(void);
+/* Does both of those. */
+void kw_families_on_loop(void);
 /* Returns true if a script or transaction cannot use the key now. One that has started gets updated names instead. */
 bool kw_families_block(kw_text key, bool has_started);
 /* Adds the INFO fields that tell a flush whether keys are moving between shards, or have moved for a family. */
@@ -50,3 +57,5 @@ kw_text kw_families_update(kw_arena *arena, kw_text key);
 kw_text kw_families_client_name(kw_arena *arena, kw_text key);
 /* Updates the outdated names in a script's call. Returns true to reject the command, and then may set `*slot`. */
 bool kw_families_filter(rm_command *command, int *slot);
+/* Judges a command whose first argument is `tag`, if that is KW.KNOWN or KW.WATCH. Removes the keys of KW.WATCH. */
+kw_families_verdict kw_families_check_tag(rm_command *command, kw_text tag);

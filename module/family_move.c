@@ -59,7 +59,6 @@ static struct {
     size_t node_count, self;
     uint64_t epoch;      /* `changed` may lack the commands of this one */
     kw_name_map changed; /* to the epoch of the last write command that has named the key, or 1 */
-    kw_name_map watched;
     kw_arena arena;
     kw_text position; /* in `arena`; without bytes at the start of a pass */
     size_t passes, futile_passes, created;
@@ -76,10 +75,10 @@ static bool argument_moves(rm_command *command, int position) {
     return kw_families_fate(kw_argument(command, position), NULL, NULL) == KW_KEY_MOVES;
 }
 
-/* Adds the originals among all of the command's arguments to `names`. */
-static void note_arguments(kw_name_map *names, rm_command *command) {
+/* Marks the originals among all of the command's arguments as changed. */
+static void note_arguments(rm_command *command) {
     for (int i = 1; i < rm.CommandFilterArgsCount(command); i++)
-        if (argument_moves(command, i)) (void)kw_names_set(names, kw_argument(command, i), kw_queued_epoch);
+        if (argument_moves(command, i)) (void)kw_names_set(&sending.changed, kw_argument(command, i), kw_queued_epoch);
 }
 
 /*
@@ -94,7 +93,7 @@ static void note_written_keys(rm_command *command) {
     rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
     for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i);
     int *positions = kw_catalog_keys(argv, argc, &count);
-    if (count == KW_UNKNOWN_KEYS) note_arguments(&sending.changed, command);
+    if (count == KW_UNKNOWN_KEYS) note_arguments(command);
     for (int i = 0; positions && i < count; i++) {
         if (positions[i] < first || positions[i] >= argc || !argument_moves(command, positions[i])) continue;
         (void)kw_names_set(&sending.changed, kw_argument(command, positions[i]), kw_queued_epoch);
@@ -111,10 +110,8 @@ static void note_command(rm_command *command) {
     if (found.is_applying) return;
     const kw_command_info *info = kw_catalog_find_at(command, 0);
     bool may_write = !info || (info->writes && !info->is_own);
-    if (kw_argument_is(command, 0, "watch"))
-        note_arguments(&sending.watched, command);
-    else if (may_write && (!info || info->is_from_module))
-        note_arguments(&sending.changed, command);
+    if (may_write && (!info || info->is_from_module))
+        note_arguments(command);
     else if (may_write)
         note_written_keys(command);
 }
@@ -128,7 +125,6 @@ static bool is_sending(void) {
 static void stop_sending(void) {
     if (is_sending()) kw_followed_stop();
     kw_names_clear(&sending.changed);
-    kw_names_clear(&sending.watched);
     kw_arena_clear(&sending.arena);
     memset(&sending, 0, sizeof sending);
 }
@@ -306,13 +302,6 @@ static bool is_busy(rm_context *context, kw_arena *arena) {
 
 /* ---- Sending */
 
-/* A client that watches an original would miss the writes to its copy. */
-static void end_watches(rm_context *context, kw_text name) {
-    rm_string *key = kw_string_new(name);
-    rm.SignalModifiedKey(context, key);
-    rm.FreeString(NULL, key);
-}
-
 /* A transaction can suspend the expiration of a key that it has locked. */
 static bool is_locked(kw_text name) {
     if (!kw_locks_in_slot(kw_text_slot(name))) return false;
@@ -364,7 +353,6 @@ static bool continue_pass(rm_context *context, kw_part *part) {
     sending.pass_cost += part->budget;
     while (part->budget > 0 && !part->error.length && !(has_ended = !kw_names_next(names, part->arena, &name))) {
         part->budget -= KEY_BYTES;
-        if (!sending.passes) end_watches(context, name);
         if (!send_key(context, part, name))
             note_changed(name);
         else if (kw_names_get(&sending.changed, name) <= kw_queued_settled)
@@ -510,8 +498,6 @@ static int set_state(rm_context *context, kw_arena *arena, const kw_text *args) 
          before == KW_MOVE_FROZEN && phase < before && kw_names_next(&found.tombstones[COPIES], arena, &name);)
         if (kw_names_get(&found.tombstones[COPIES], name) == RM_ON_EVICTED) found.damage = COPY_IS_EVICTED;
     if (phase != before && before < KW_MOVE_DRAINING) found.saw_no_multi = false;
-    for (kw_text name; phase == KW_MOVE_FROZEN && kw_names_pop(&sending.watched, arena, &name);)
-        end_watches(context, name);
     sending.is_caught_up = false;
     if (phase >= KW_MOVE_SCANNING && phase <= KW_MOVE_FROZEN && has_migrating_slot())
         return rm.ReplyWithError(context, "ERR a slot migration is in progress");

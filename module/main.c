@@ -54,7 +54,7 @@ static void on_loop(bool after_sleep) {
     kw_stall_on_loop(after_sleep);
     kw_locks_verify();
     kw_channels_tick();
-    kw_families_reload();
+    kw_families_on_loop();
     (void)kw_catalog_load(); /* each step reports a failure */
 }
 

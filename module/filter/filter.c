@@ -75,7 +75,7 @@ static const struct {
 #define SPECIAL_COMMANDS KW_ARRAY_LEN(special_commands)
 
 static bool entered; /* the most recent script has called KW.ENTER */
-static bool may_have_queued_function;
+static bool may_have_queued_function, may_have_queued_reset;
 static bool may_have_multi; /* some client may be inside MULTI; for Redis 7.0, which does not tell the filter */
 static struct {
     bool exists;
@@ -201,10 +201,13 @@ static KW_INLINE verdict remove_proxy_tag(request *r) {
     }
     if (rejects_tag(r->command, tag)) return REJECT;
     bool has_command = rm.CommandFilterArgsCount(r->command) > 1;
+    kw_families_verdict names;
     if (kw_text_skip(&tag, "KW.FIRST:")) {
         if (!has_command || kw_queue_exists(tag)) return REJECT; /* other clients wait in this queue */
     } else if (has_command && kw_text_equals(tag, KW_TEXT(KW_LARGE_TAG))) {
         r->is_large = true;
+    } else if (has_command && (names = kw_families_check_tag(r->command, r->name)) != KW_NAMES_UNTAGGED) {
+        r->is_blocked = names == KW_NAMES_OUTDATED;
     } else {
         uint64_t seen = 0;
         if (has_command) r->tag_slot = parse_order_tag(tag, &seen);
@@ -220,7 +223,7 @@ static KW_INLINE verdict check_family_names(request *r) {
     if (kw_script_is_hop) kw_hop_check_script();
     if (!kw_has_families || entered || r->has_current_names) return PASS;
     int slot = KW_NO_SLOT;
-    r->is_blocked = kw_families_filter(r->command, &slot);
+    r->is_blocked |= kw_families_filter(r->command, &slot);
     r->slot = slot;
     return PASS; /* the name and the number of arguments are unchanged */
 }
@@ -333,6 +336,15 @@ static verdict watch_libraries(request *r) {
     return PASS;
 }
 
+/* CLUSTER MEET can follow a reset in the same iteration of the event loop. A reset inside MULTI runs at EXEC. */
+static verdict watch_resets(request *r) {
+    if (r->kind == CLUSTER) kw_families_check_reset();
+    bool resets = r->kind == CLUSTER && r->argc > 1 && kw_text_is(kw_text_of(r->argv[1]), "reset");
+    may_have_queued_reset |= resets;
+    if (resets || (r->kind == EXEC && may_have_queued_reset)) kw_families_may_be_reset = true;
+    return PASS;
+}
+
 /* Returns the slot to whose shard channels the command may publish, or KW_NO_SLOT. */
 static int message_slot(const request *r) {
     if (r->kind == SPUBLISH && r->argc == 3) return kw_text_slot(kw_text_of(r->argv[1]));
@@ -423,6 +435,7 @@ static KW_INLINE verdict run_later_stages(request *r) {
     RUN(r, read_arguments);
     RUN(r, identify_client);
     RUN(r, watch_libraries);
+    RUN(r, watch_resets);
     RUN(r, hold_messages);
     RUN(r, watch_omitted_writes);
     RUN(r, enforce_locks);

@@ -185,7 +185,7 @@ struct kw_request {
     bool rejected : 1;       /* the module has rejected it, possibly only to keep it in order */
     bool wrapped_script : 1; /* it calls a script inside the hop script: see txn/cross_slot.h */
     bool sets_seed : 1;      /* it runs a script that may call math.randomseed: see upstream/script_load.h */
-    bool has_call : 1;       /* `frame` only holds the client's arguments for SLOWLOG */
+    bool has_call : 1;       /* `frame` only holds the client's arguments, for SLOWLOG or to repeat a listing */
     bool is_txn : 1;         /* a cross-slot transaction, which stays parked until it has finished */
     char reply_type;         /* first byte of the reply */
     uint8_t ns;              /* namespace of the frame's keys; see cluster/keyspace/numbered_databases.h */
@@ -313,10 +313,9 @@ int kw_request_buffer_reply(struct kw_worker *worker, struct kw_request *req, st
                             size_t len);
 void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame);
 
-/* Returns true for a shard's part of KEYS, SCAN or RANDOMKEY. */
-static inline bool kw_request_is_listing_part(const struct kw_request *req) {
-    return req->flags & KW_REQF_RUN && req->parent && req->cmd->flags & KW_CMD_READONLY &&
-           strcmp(req->cmd->name, "dbsize") != 0;
+/* Returns true for a command that reads the keyspace without naming a key, such as KEYS, SCAN, RANDOMKEY and DBSIZE. */
+static inline bool kw_command_is_listing(const struct kw_command *cmd) {
+    return cmd->acl_categories & KW_ACL_KEYSPACE && cmd->key_spec_count == 0 && cmd->flags & KW_CMD_READONLY;
 }
 
 /* Returns a NUL-terminated copy of the reply, which the caller frees. */

@@ -342,7 +342,8 @@ void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_reques
     if (!req->group && (!(req->flags & KW_REQF_ASYNC) || req->cmd->origin == KW_COMMAND_OWN)) return;
     struct kw_str frame = {0};
     kw_str_resp_array(&frame, argc);
-    for (size_t i = 0; i < argc && i < ARGS_MAX; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
+    size_t kept = kw_command_is_listing(req->cmd) ? argc : ARGS_MAX; /* a listing may have to be repeated */
+    for (size_t i = 0; i < argc && i < kept; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
     req->has_call = kw_request_copy_frame(pipeline->worker, req, frame.data, frame.len) == 0;
     kw_str_deinit(&frame);
 }

@@ -66,6 +66,7 @@ struct kw_worker_keyspace {
     uint64_t family_reported, family_reported_us; /* their last reported total, and when; see families/stats.c */
     uint64_t families_polled_us;                  /* see families/apply_new_families.c */
     uint64_t families_serial;                     /* the nodes' serial of the current families; 0: they store none */
+    uint64_t families_digest;                     /* kw_patterns_digest() of their lines */
     char renamed[1024];                           /* the current command; see kw_map_single_key() */
 };
 

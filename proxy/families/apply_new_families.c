@@ -5,6 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/family_patterns.h"
 #include "base/log.h"
 #include "base/resp/value_reader.h"
 #include "cluster/keyspace/family_change.h"
@@ -13,7 +14,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/active.h"
-#include "proxy/request/lock_retry.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
@@ -27,6 +27,7 @@ struct kw_family_version {
     struct kw_family_version *older; /* owned; a request that spans the switch may still read it */
     uint64_t since_ms;
     uint64_t serial;          /* under which the nodes store them, or 0 */
+    uint64_t digest;          /* of their lines, as the nodes store them */
     _Atomic unsigned workers; /* that have yet to switch to it */
 };
 
@@ -35,6 +36,7 @@ struct kw_family_version {
 static void activate(struct kw_worker *worker, const struct kw_family_version *version) {
     kw_namespace_set_families(version->families);
     worker->keyspace.families_serial = version->serial;
+    worker->keyspace.families_digest = version->digest;
 }
 
 static void switch_worker(struct kw_worker *worker, void *ctx) {
@@ -73,10 +75,11 @@ static void free_versions(struct kw_family_version *version) {
     }
 }
 
-static void add_version(struct kw_server *server, struct kw_families *families, uint64_t serial) {
+static void add_version(struct kw_server *server, struct kw_families *families, uint64_t serial, struct kw_arg lines) {
     struct kw_family_version *version = kw_malloc(sizeof(*version));
     if (serial) kw_families_use_nodes(families);
-    *version = (struct kw_family_version){families, server->families, kw_clock_ms(), serial, server->worker_count};
+    *version = (struct kw_family_version){families, server->families,          kw_clock_ms(),
+                                          serial,   kw_patterns_digest(lines), server->worker_count};
     kw_namespace_set_families(families);
     atomic_store(&server->families, version);
     while (version && (version->workers || kw_clock_ms() - version->since_ms < KEPT_MS)) version = version->older;
@@ -101,7 +104,7 @@ static void switch_to(struct kw_server *server, const struct kw_stored_families 
             error);
         _exit(1);
     }
-    add_version(server, families, stored->is_on_nodes ? stored->version : 0);
+    add_version(server, families, stored->is_on_nodes ? stored->version : 0, stored->lines);
     kw_log(KW_LOG_NOTICE, "Key families updated (%zu active).", kw_families_count(families));
     kw_server_broadcast(server, switch_worker, server->families);
 }
@@ -124,7 +127,7 @@ void kw_family_switch_init(struct kw_server *server, const char *lines) {
     struct kw_families *families = kw_families_new(lines, error, sizeof(error));
     KW_ASSERT(families); /* the setting was already validated */
     server->has_configured_families = !kw_families_are_empty(families);
-    add_version(server, families, 0);
+    add_version(server, families, 0, kw_arg_of(kw_families_text(families)));
 }
 
 void kw_family_switch_deinit(struct kw_server *server) {
@@ -165,12 +168,13 @@ void kw_family_switch_tick(struct kw_worker *worker) {
     struct kw_server *server = worker->server;
     uint64_t now_us = kw_worker_now_us(worker), *polled_us = &worker->keyspace.families_polled_us;
     if (kw_families_are_confirmed(server) || worker->links.module < KW_MODULE_LOADED || worker->stopping) return;
-    /* A rejected WATCH or transaction step requests a poll by clearing the time of the last one. */
     bool is_due = !*polled_us || (worker->index == 0 && server->meta_sync && now_us - *polled_us >= POLL_US);
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        bool asks = node->serves_slots && !node->failed && (is_due || kw_locked_recently(node));
-        struct kw_link *link = asks ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+        bool asks = !node->failed && (node->may_have_newer_families || (is_due && node->serves_slots));
+        struct kw_link *link =
+            asks ? kw_link_pick(node, node->serves_slots ? KW_LINK_SHARED : KW_LINK_REPLICA, 0) : NULL;
         if (!link) continue;
+        node->may_have_newer_families = false;
         struct node_query *query = kw_malloc(sizeof(*query));
         *query = (struct node_query){{.on_reply = on_node_reply}, server, NULL, 0};
         if (kw_link_call_command(link, &query->call, "KW.FAMILIES %llu", (unsigned long long)server->families_version))

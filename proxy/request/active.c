@@ -148,16 +148,8 @@ void kw_dispatch_withdraw(struct kw_request *req) {
     kw_pipeline_wake(req->pipeline);
 }
 
-bool kw_dispatch_is_listing(const struct kw_command *cmd) {
-    return cmd->acl_categories & KW_ACL_KEYSPACE && cmd->key_spec_count == 0 && cmd->flags & KW_CMD_READONLY;
-}
-
-/* The slow log keeps only short calls. */
 bool kw_dispatch_must_repeat(const struct kw_request *parent) {
-    struct kw_arg *argv = NULL;
-    bool has_call = parent->has_call && kw_request_args(parent, &argv) > 0;
-    kw_free(argv);
-    return has_call && kw_dispatch_is_listing(parent->cmd);
+    return parent->has_call && kw_command_is_listing(parent->cmd);
 }
 
 void kw_dispatch_resume(struct kw_request *req) {

@@ -27,9 +27,7 @@ void kw_dispatch_remove(struct kw_request *req);
 void kw_dispatch_mark_outdated(struct kw_pipeline *pipeline);
 /* Withdraws an outdated request that has not run. It is parked, or has never been in pipeline->active. */
 void kw_dispatch_withdraw(struct kw_request *req);
-/* Returns true for KEYS and similar commands, which may miss the keys that move between their parts. */
-bool kw_dispatch_is_listing(const struct kw_command *cmd);
-/* Returns true if the request is one of those, and can be repeated from its start. */
+/* Returns true for a listing, which may miss the keys that move between its parts. It is repeated from its start. */
 bool kw_dispatch_must_repeat(const struct kw_request *parent);
 /* Parks a withdrawn request again, to be sent unchanged. */
 void kw_dispatch_resume(struct kw_request *req);

@@ -19,6 +19,7 @@
 #include "proxy/request/routing_table.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
+#include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link.h"
 
 enum {
@@ -76,7 +77,7 @@ int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *byt
     }
     req->lock.is_watched = watching && !kw_watch_is_exec(req);
     if (req->follows) return kw_key_locks_send_follower(link, req, bytes, len);
-    return kw_request_is_blocking(req) ? kw_wait_queue_send(link, req) : kw_link_send(link, req, bytes, len);
+    return kw_request_is_blocking(req) ? kw_wait_queue_send(link, req) : kw_family_check_send(link, req, bytes, len);
 }
 
 /* XREAD takes nothing away from other clients, so its position does not matter. */
@@ -189,6 +190,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     struct kw_worker *worker = link->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     kw_key_locks_note_rejection(link, text, len);
+    kw_family_check_note_reply(link, text, len);
     link->node->rejection_us = now_us;
     bool is_fenced = kw_reply_mentions_lock(text, len) && kw_node_outage_record(link->node, text, len);
     if (kw_request_is_message(req)) kw_server_refresh_topology(worker->server); /* its slot is changing owners */

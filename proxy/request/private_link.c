@@ -18,6 +18,7 @@
 #include "proxy/request/route.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
+#include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link.h"
 
 enum { LINK_QUEUE_MAX = 512 * 1024 };
@@ -87,7 +88,8 @@ bool kw_exclusive_fail_if_refused(struct kw_worker *worker, struct kw_request *r
 
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->flags & KW_REQF_EXCLUSIVE && req->state == KW_REQ_PARKED);
-    if (kw_watch_is_exec(req) && !kw_watch_link(req->pipeline)) {
+    const struct kw_link *watching = kw_watch_link(req->pipeline);
+    if (kw_watch_is_exec(req) && (!watching || !kw_family_check_may_exec(watching))) {
         kw_watch_exec_failed(worker, req);
         kw_request_complete_active(worker, req);
         return true;

@@ -26,6 +26,7 @@
 #include "proxy/request/routing_table.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
+#include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_load.h"
 
@@ -196,6 +197,11 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
     if (kw_wait_queue_is_behind(req, text, len)) {
         kw_request_clear_reply(link->worker, req);
         kw_exclusive_finished(link, req);
+        kw_dispatch_park(req, 0);
+        return true;
+    }
+    if (kw_family_check_is_unsupported(link, req, text, len)) {
+        kw_request_clear_reply(link->worker, req);
         kw_dispatch_park(req, 0);
         return true;
     }

@@ -1,10 +1,9 @@
 /* `read-from`: chooses the replica for a read, and measures the round-trip times to the nodes. */
 #include "proxy/request/route.h"
 
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/server.h"
 #include "proxy/settings/settings.h"
+#include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link.h"
 
 /* ---- Round-trip times */
@@ -104,21 +103,10 @@ static struct kw_node *pick_replica(struct kw_node *primary, int read_from, cons
     return NULL;
 }
 
-/*
- * Returns true if the replica is known to have the worker's key families, and otherwise asks it. They follow the moved
- * keys in the replication stream. A replica that lacks them would report those keys as missing.
- */
-static bool has_families(struct kw_link *link) {
-    if (link->families.serial >= link->worker->keyspace.families_serial) return true;
-    if (kw_families_are_empty(kw_namespace_families())) return true; /* a new node does not get an empty list */
-    if (!link->families.is_asking) (void)kw_link_ask_families(link);
-    return false;
-}
-
 struct kw_link *kw_replica_read_link(struct kw_node *primary, const struct kw_request *req) {
     int read_from = kw_server_limits(primary->worker->server)->read_from;
     struct kw_node *replica = pick_replica(primary, read_from, req);
     struct kw_link *link = replica ? kw_link_for(replica, req, KW_LINK_REPLICA, KW_LINK_REPLICA3) : NULL;
-    if (link ? has_families(link) : read_from == KW_READ_REPLICA && primary->replica_count > 0) return link;
+    if (link ? kw_family_check_replica(link) : read_from == KW_READ_REPLICA && primary->replica_count > 0) return link;
     return kw_link_for(primary, req, KW_LINK_SHARED, KW_LINK_SHARED3);
 }

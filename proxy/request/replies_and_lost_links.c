@@ -224,12 +224,6 @@ static KW_NOINLINE bool rewrite_reply(struct kw_link *link, struct kw_request *r
         finish_failed(link, req);
         return false;
     }
-    /* A listing has no outdated name that the node could reject, but it would miss the keys that have moved. */
-    if (link->families.are_newer && kw_request_is_listing_part(req)) {
-        link->families.are_newer = false;
-        if (!kw_locked_retry(link, kw_link_pop(link), "", 0)) finish_failed(link, req);
-        return false;
-    }
     if (req->fence && req->reply_type != '-' && !kw_features.check_fence(link, req)) return false;
     if (req->flags & KW_REQF_NAMES && req->reply_type != '-' && !kw_names_map_reply(link->worker, req)) {
         kw_pipeline_client.close(req->pipeline);

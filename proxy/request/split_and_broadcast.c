@@ -256,7 +256,7 @@ void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, co
     }
     struct kw_request *parent = parent_new(pipeline, cmd, count ? count : 1, 0);
     /* If a move makes it start over, it must not see the client's later writes. */
-    if (cmd && kw_dispatch_is_listing(cmd) && !kw_worker_lacks_module(pipeline->worker)) pipeline->wait_idle = true;
+    if (cmd && kw_command_is_listing(cmd) && !kw_worker_lacks_module(pipeline->worker)) pipeline->wait_idle = true;
     parent->replicas = options->replicas;
     parent->group->merge = options->merge;
     parent->group->context = options->context;

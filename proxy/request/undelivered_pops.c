@@ -69,7 +69,6 @@ static void on_reply(struct kw_link *link, struct kw_request *req, const char *t
     } else if (kw_reply_is_lock_rejection(text, len)) {
         uint64_t now_us = kw_worker_now_us(worker);
         if (!entry->locked_since_us) entry->locked_since_us = now_us;
-        link->node->rejection_us = now_us; /* the key families may be outdated */
         entry->sent = NULL;
         entry->retry_us = now_us + kw_key_locks_backoff_us(++entry->rejections);
         worker->dispatch.retry_wanted = true;

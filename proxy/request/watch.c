@@ -29,7 +29,7 @@ bool kw_watch_is_open(const struct kw_pipeline *pipeline) {
     return kw_watch_is_active(pipeline) || kw_watch_spans_slots(pipeline);
 }
 
-/* A key that moves is not watched under its new name. */
+/* A node would reject the old name of a watched key forever, and mapping it again cannot restore the watch. */
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline) {
     const struct kw_pipeline_cold *cold = pipeline->cold;
     if (!cold || cold->watch_lost || !cold->watched.len || !kw_namespace_number(0)) return cold && cold->watch_lost;
@@ -71,7 +71,8 @@ static struct kw_link *detach(struct kw_pipeline *pipeline) {
 struct kw_watch_set *kw_watch_widen(struct kw_pipeline *pipeline) {
     struct kw_pipeline_cold *cold = pipeline->cold;
     if (!cold->watch_set) cold->watch_set = kw_watch_set_new(pipeline->worker, pipeline->resp3 ? 3 : 2);
-    if (cold->watch_link) kw_watch_set_adopt(cold->watch_set, cold->watch_link, (unsigned)cold->watch_slot);
+    if (cold->watch_link)
+        kw_watch_set_adopt(cold->watch_set, cold->watch_link, (unsigned)cold->watch_slot, &cold->watched);
     cold->watch_link = NULL;
     cold->watch_slot = -1;
     return cold->watch_set;

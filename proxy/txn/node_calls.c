@@ -52,8 +52,6 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     transfer->was_refused = !text && transfer->link && transfer->link->state == KW_LINK_FAILED;
     transfer->met_outage = text && transfer->link && kw_txn_is_rejection(text, len) &&
                            kw_node_outage_record(transfer->link->node, text, len);
-    if (text && len < 64 && memmem(text, len, "PAUSED", 6)) /* the key families may be outdated */
-        transfer->run->scheduler->worker->keyspace.families_polled_us = 0;
     /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
     if (!text && transfer->link && (transfer->link->confirm.demoted || transfer->link->node->leaving))
         own->was_sent = false;

@@ -4,6 +4,7 @@
 #include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"
 #include "proxy/core/worker.h"
+#include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link.h"
 
 enum { READ_MAX = 1024, KEPT_CHUNK = 4096, ERROR_SHOWN_MAX = 200 };
@@ -68,6 +69,7 @@ static void complete(struct kw_link *link, const char *text, size_t len) {
         *at = req;
         return;
     }
+    kw_family_check_note_reply(link, text, len);
     if (req->handler->reply) req->handler->reply(link, req, text, len);
     kw_request_free(link->worker, req);
 }

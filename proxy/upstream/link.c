@@ -17,8 +17,6 @@
 #include "base/resp/wake.h"
 #include "base/sm.h"
 #include "base/tls/certificates.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
@@ -494,27 +492,34 @@ int kw_link_send_untracked(struct kw_link *link, const char *bytes, size_t len) 
     return 0;
 }
 
-/* Queues a frame without its first `skip` bytes. Large pieces are queued by reference, because it may be resent. */
-static KW_NOINLINE int queue_frame(struct kw_link *link, const struct kw_frame *frame, size_t skip) {
+/*
+ * Queues a frame without its first `skip` and its last `cut` bytes. Large pieces are queued by reference, because it
+ * may be resent.
+ */
+static KW_NOINLINE int queue_frame(struct kw_link *link, const struct kw_frame *frame, size_t skip, size_t cut) {
     struct kw_pool *pool = link->worker->pool;
+    size_t left = kw_frame_bytes(frame) - skip - cut;
     int err = 0;
     if (frame->chunk) {
-        size_t off = frame->off + skip, len = frame->len - skip;
+        size_t off = frame->off + skip, len = frame->len - skip < left ? frame->len - skip : left;
         skip = 0;
+        left -= len;
         if (len >= KW_REF_MIN) {
             err = kw_outq_ref_try(&link->out, pool, frame->chunk, off, len);
         } else if (!kw_outq_copy_try(&link->out, pool, frame->chunk->data + off, len, OUT_CHUNK)) {
             err = KW_ENOMEM;
         }
     }
-    for (struct kw_seg *seg = frame->rest.head; seg && !err; seg = seg->next, skip = 0) {
-        err = kw_outq_ref_try(&link->out, pool, seg->chunk, seg->off + skip, seg->len - skip);
+    for (struct kw_seg *seg = frame->rest.head; seg && left && !err; seg = seg->next, skip = 0) {
+        size_t len = seg->len - skip < left ? seg->len - skip : left;
+        left -= len;
+        err = kw_outq_ref_try(&link->out, pool, seg->chunk, seg->off + skip, len);
     }
     return err;
 }
 
 int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix) {
-    char head[KW_RESP_HEADER_MAX + sizeof(link->locks.tag)];
+    char head[KW_RESP_HEADER_MAX + KW_LINK_PREFIX_MAX];
     const char *bytes = kw_frame_head(frame).data;
     KW_ASSERT(bytes);
     size_t argc = 0, at = 1;
@@ -523,7 +528,7 @@ int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, c
     KW_ASSERT(len + prefix->len <= sizeof(head));
     memcpy(head + len, prefix->data, prefix->len);
     len += prefix->len;
-    if (!kw_outq_copy_try(&link->out, link->worker->pool, head, len, OUT_CHUNK) || queue_frame(link, frame, skip)) {
+    if (!kw_outq_copy_try(&link->out, link->worker->pool, head, len, OUT_CHUNK) || queue_frame(link, frame, skip, 0)) {
         kw_link_close(link, "out of memory");
         return KW_ENOMEM;
     }
@@ -554,26 +559,6 @@ bool kw_link_reaches(struct kw_link *link, const char *node_id) {
     return false;
 }
 
-static void on_families(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
-    char *reply = kw_request_copy_reply(req);
-    struct kw_resp_reader reader = kw_resp_reader_over(reply, req->reply.bytes);
-    (void)kw_resp_take_array(&reader);
-    uint64_t serial = (uint64_t)kw_resp_take_integer(&reader), own_serial = link->worker->keyspace.families_serial;
-    bool differ = !kw_arg_equals(kw_resp_take_string(&reader), kw_families_text(kw_namespace_families()));
-    link->families.is_asking = false;
-    link->families.are_newer = !reader.failed && differ && serial > own_serial;
-    if (!reader.failed) link->families.serial = serial - link->families.are_newer; /* the next reply repeats them */
-    if (kw_starts_with(head, len, "-ERR unknown command")) link->families.serial = own_serial; /* no key has moved */
-    kw_free(reply);
-}
-
-int kw_link_ask_families(struct kw_link *link) {
-    static const struct kw_reply_handler handler = {.reply = on_families, .keeps_reply = true};
-    int err = kw_link_send_command(link, &handler, "KW.FAMILIES %llu", (unsigned long long)link->families.serial);
-    link->families.is_asking = !err;
-    return err;
-}
-
 /* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT TRACKING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
@@ -582,8 +567,6 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
     bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUN && req->flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
-    if (kw_request_is_listing_part(req) && !kw_worker_lacks_module(link->worker) && kw_link_ask_families(link))
-        return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
         kw_confirm_schedule(link, req->start_us, req->replicas);
     /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in replies_and_lost_links.c. */
@@ -609,6 +592,17 @@ int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const ch
     return kw_link_queue_prefixed(link, &req->frame, prefix) ? KW_ENOMEM : end_send(link, req, 0);
 }
 
+int kw_link_send_with_ending(struct kw_link *link, struct kw_request *req, size_t replaced, struct kw_arg ending) {
+    KW_ASSERT(kw_frame_bytes(&req->frame) > replaced);
+    if (begin_send(link, req, NULL, 0)) return KW_ENOMEM;
+    if (queue_frame(link, &req->frame, 0, replaced) ||
+        !kw_outq_copy_try(&link->out, link->worker->pool, ending.data, ending.len, OUT_CHUNK)) {
+        kw_link_close(link, "out of memory");
+        return KW_ENOMEM;
+    }
+    return end_send(link, req, kw_frame_bytes(&req->frame) - replaced + ending.len);
+}
+
 KW_INLINE int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     struct kw_worker *worker = link->worker;
     if (begin_send(link, req, bytes, len)) return KW_ENOMEM;
@@ -618,7 +612,7 @@ KW_INLINE int kw_link_send(struct kw_link *link, struct kw_request *req, const c
         share_frame(link, req, copy, len);
     } else {
         len = kw_frame_bytes(&req->frame);
-        if (queue_frame(link, &req->frame, 0)) {
+        if (queue_frame(link, &req->frame, 0, 0)) {
             /* Part of the frame may be queued, so the link is unusable. */
             kw_link_close(link, "out of memory");
             return KW_ENOMEM;

@@ -13,11 +13,15 @@ void kw_link_refuse(struct kw_link *link, const char *why);
 /* Sends HELLO to switch later replies to RESP version `resp`. Returns 0 or KW_ENOMEM. */
 int kw_link_set_protocol(struct kw_link *link, int resp);
 
+enum { KW_LINK_PREFIX_MAX = 80 }; /* bytes */
+
 /* Like kw_link_send(), but inserts `prefix`, a RESP bulk string, before the command's name. */
 int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,
                           const struct kw_arg *prefix);
 /* Queues only the bytes of such a command. Returns 0, or KW_ENOMEM after closing the link. */
 int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix);
+/* Like kw_link_send() without bytes, but sends `ending` instead of the last `replaced` bytes of the request's frame. */
+int kw_link_send_with_ending(struct kw_link *link, struct kw_request *req, size_t replaced, struct kw_arg ending);
 
 /* Returns true for a link that serves one client at a time. */
 static inline bool kw_link_is_dedicated(const struct kw_link *link) {
@@ -50,6 +54,3 @@ uint64_t kw_link_sent_offset(const struct kw_link *link);
  * without keys gets no redirect that would reveal it. Valid once a broadcast with `needs_run_id` has its reply.
  */
 bool kw_link_reaches(struct kw_link *link, const char *node_id);
-
-/* Queues a query that updates link->families. It precedes each part of a listing. Returns 0 or KW_ENOMEM. */
-int kw_link_ask_families(struct kw_link *link);

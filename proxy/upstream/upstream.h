@@ -109,6 +109,7 @@ struct kw_node {
     uint64_t rejection_rtt_us;    /* the round trip time of that request */
     uint64_t pause_checked_us;    /* when it was last asked whether a family change has paused keys */
     bool has_paused_keys;         /* its answer */
+    bool may_have_newer_families; /* it has rejected something since it was last asked; see family_check.h */
     enum kw_sync sync;            /* a replica's place in the in-sync set */
     uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/replica_wait.c */
     unsigned failures;            /* consecutive failed connects */
@@ -155,11 +156,11 @@ enum kw_link_state {
 
 enum kw_touch_mode { KW_TOUCH_DEFAULT, KW_TOUCH_DISABLED, KW_TOUCH_UNKNOWN };
 
-/* See kw_link_ask_families(). */
+/* See family_check.h. */
 struct kw_link_families {
-    uint64_t serial; /* the node has at least these key families */
-    bool are_newer;  /* the last reply showed that the worker has missed a change */
-    bool is_asking;
+    uint64_t serial;          /* the replica has at least these key families */
+    uint64_t checking_serial; /* of the check that is in flight, or 0 */
+    bool is_unsupported;      /* the node does not know the tags */
 };
 
 struct kw_link {

@@ -8,6 +8,7 @@
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/upstream/family_check.h"
 #include "proxy/upstream/upstream.h"
 
 /* Redis compares each key of a WATCH with all that the client is watching, so a large read uses several links. */
@@ -18,6 +19,7 @@ struct member {
     struct kw_watch_set *set;
     struct kw_link *link; /* borrowed from its node's private links; NULL: it was lost */
     struct kw_str slots;  /* owned array of unsigned */
+    struct kw_str keys;   /* owned; the watched names, as bulk strings */
 };
 
 struct kw_watch_set {
@@ -43,11 +45,10 @@ static void settle(struct kw_watch_set *set) {
 }
 
 /* WATCH and MULTI reply OK, and EXEC replies with an empty array. */
-static void on_reply(struct kw_internal_call *call, char *text, size_t len) {
+static void on_reply(struct kw_internal_call *call, char *text, size_t len KW_UNUSED) {
     struct kw_watch_set *set = KW_CONTAINER_OF(call, struct kw_watch_set, call);
     set->changed |= !text || (text[0] != '+' && strncmp(text, "*0", 2) != 0);
     if (text && text[0] == '-') kw_server_refresh_topology(set->worker->server);
-    if (text && kw_reply_mentions_lock(text, len)) set->worker->keyspace.families_polled_us = 0;
     kw_free(text);
     set->pending--;
     settle(set);
@@ -96,6 +97,7 @@ void kw_watch_set_free(struct kw_watch_set *set) {
             kw_watch_return_link(member->link, !set->validated || set->changed);
         }
         kw_str_deinit(&member->slots);
+        kw_str_deinit(&member->keys);
         kw_free(member);
     }
     kw_str_deinit(&set->names);
@@ -118,8 +120,10 @@ static struct member *add_member(struct kw_watch_set *set, struct kw_link *link)
     return set->members = member;
 }
 
-void kw_watch_set_adopt(struct kw_watch_set *set, struct kw_link *link, unsigned slot) {
-    kw_str_append(&add_member(set, link)->slots, &slot, sizeof(slot));
+void kw_watch_set_adopt(struct kw_watch_set *set, struct kw_link *link, unsigned slot, const struct kw_str *keys) {
+    struct member *member = add_member(set, link);
+    kw_str_append(&member->slots, &slot, sizeof(slot));
+    kw_str_append(&member->keys, keys->data, keys->len);
 }
 
 void kw_watch_set_add(struct kw_watch_set *set, const struct kw_arg *key, const struct kw_arg *companion) {
@@ -138,6 +142,7 @@ void kw_watch_set_add(struct kw_watch_set *set, const struct kw_arg *key, const 
     if (companion) kw_str_resp_bulk(&frame, companion->data, companion->len);
     send_command(member, frame.data, frame.len);
     kw_str_append(&member->slots, &slot, sizeof(slot));
+    kw_str_resp_bulk(&member->keys, key->data, key->len);
     kw_str_deinit(&frame);
 }
 
@@ -183,10 +188,15 @@ bool kw_watch_set_has_changed(const struct kw_watch_set *set) {
 
 void kw_watch_set_validate(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx) {
     set->changed = kw_watch_set_has_changed(set);
+    for (const struct member *member = set->members; member && !set->changed; member = member->next)
+        set->changed = !kw_family_check_may_exec(member->link);
     set->validated = !set->changed;
     for (struct member *member = set->members; member && set->validated; member = member->next) {
+        struct kw_str exec = {0};
+        if (member->link) kw_family_check_append_exec(member->link, &member->keys, &exec);
         send_command(member, KW_RESP_MULTI, strlen(KW_RESP_MULTI));
-        send_command(member, KW_RESP_EXEC, strlen(KW_RESP_EXEC));
+        send_command(member, exec.data, exec.len);
+        kw_str_deinit(&exec);
     }
     kw_watch_set_wait(set, fn, ctx);
 }

@@ -1,6 +1,7 @@
 /*
  * WATCH for keys on several nodes. The set has private links to each node, on which that node tracks changes. It
- * counts as changed if a link is lost, a node rejects a WATCH, or a watched slot moves. Worker thread only.
+ * counts as changed if a link is lost, a node rejects a WATCH, or a watched key moves or is renamed. Worker thread
+ * only.
  */
 #pragma once
 
@@ -25,8 +26,8 @@ void kw_watch_set_free(struct kw_watch_set *set);
  */
 void kw_watch_set_add(struct kw_watch_set *set, const struct kw_arg *key, const struct kw_arg *companion);
 
-/* Takes over a private link that is already watching keys in `slot`. */
-void kw_watch_set_adopt(struct kw_watch_set *set, struct kw_link *link, unsigned slot);
+/* Takes over a private link that is already watching `keys`, which are bulk strings, in `slot`. */
+void kw_watch_set_adopt(struct kw_watch_set *set, struct kw_link *link, unsigned slot, const struct kw_str *keys);
 
 /* Returns the set's newest link to the node, or NULL. A command on it runs after that link's WATCH commands. */
 struct kw_link *kw_watch_set_link(const struct kw_watch_set *set, const struct kw_node *node);

@@ -465,6 +465,7 @@ static void run_command(rm_command *command) {
     bool may_publish = false;
     for (int i = 0; i < command->argc; i++)
         may_publish |= is(command->argv[i], "spublish") || is(command->argv[i], "exec");
+    bool has_families_tag = strncmp(command->argv[0]->bytes, "KW.KNOWN:", 9) == 0;
     bool was_in_filter = server.in_filter;
     server.in_filter = true;
     server.filter(command);
@@ -472,7 +473,7 @@ static void run_command(rm_command *command) {
     kw_filter_settle();
     if (must_reject)
         CHECK(kw_rejection_last(KW_NO_SLOT) == rejections + 1 && strncmp(command->argv[0]->bytes, "KW.LOCKED", 9) == 0);
-    if (server.is_replica && !may_publish) CHECK(kw_rejection_last(KW_NO_SLOT) == rejections);
+    if (server.is_replica && !may_publish && !has_families_tag) CHECK(kw_rejection_last(KW_NO_SLOT) == rejections);
 
     for (int i = 0; i < server.command_count; i++) {
         if (!is(command->argv[0], server.commands[i].name)) continue;

@@ -1,6 +1,9 @@
 """A cluster with two proxies, for tests that change the key families while clients keep running."""
 
 import contextlib
+import select
+import socket
+import socketserver
 import threading
 import time
 
@@ -16,6 +19,33 @@ SET, DEL = ("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*"), ("KEYWAY", "FAMILY",
 COUNT = "return redis.call('INCR', KEYS[1] .. ':computed')"
 TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
 IGNORE_LOCKS = "redis.call('KW.ENTER') return redis.call(unpack(ARGV))"
+
+
+class Gate(socketserver.ThreadingTCPServer):
+    """Relays connections to a metadata node while `is_open` is set, and hides the node's own address from the proxy."""
+
+    daemon_threads = allow_reuse_address = True
+
+    def __init__(self, port):
+        super().__init__((harness.HOST, harness.free_port()), None)
+        self.port, self.is_open = port, True
+        self.on_reply = lambda request: None  # called before a reply is relayed
+        self.addr = "%s:%d" % self.server_address
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def finish_request(self, client, _address):
+        real, request = b"%s:%d" % (harness.HOST.encode(), self.port), b""
+        with contextlib.suppress(OSError), socket.create_connection((harness.HOST, self.port)) as node:
+            while (data := (source := select.select([client, node], [], [])[0][0]).recv(65536)) and self.is_open:
+                if source is client:
+                    node.sendall(request := data)
+                else:
+                    self.on_reply(request)
+                    client.sendall(data.replace(real, self.addr.encode()))
+
+    def __exit__(self, *_):
+        self.shutdown()
+        self.server_close()
 
 
 class MovesTest(AttachedTest):

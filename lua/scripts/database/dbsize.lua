@@ -6,9 +6,7 @@ if slot_prefix then
   return database_keys.count()
 end
 database_keys.ask_module()
-if database_keys.are_switching() then
-  return redis.pcall('KW.LOCKED')
-elseif database_keys.is_denied() and database_keys.is_estimated() then
+if database_keys.is_denied() and database_keys.is_estimated() then
   return { err = 'ERR Cannot count the keys, because a node denies CLUSTER COUNTKEYSINSLOT. Allow it in the ACL of that node.' }
 end
 return database_keys.count()

@@ -29,11 +29,6 @@ local function node_keys()
     return keys.skip_unused(info) and tonumber(string.match(info, '\ndb0:keys=(%d+)') or 0) or nil
   end
 
-  -- Returns true if another node may already hide the other half of the keys.
-  function keys.are_switching()
-    return hidden and selected == 0 and redis.call('INFO', 'keyway'):find('keyway_moves_keys:1')
-  end
-
   local function may_use_slot(database)
     return not used or bit.band(used, 2 ^ database) ~= 0
   end

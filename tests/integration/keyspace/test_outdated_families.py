@@ -1,15 +1,18 @@
 """Commands on a proxy that has missed a change of the key families. See docs/decisions/0013-families.md."""
 
 import contextlib
+import unittest
 
 import pytest
 
 import harness
-from family_harness import SET, MovesTest
+from family_harness import DEL, SET, Gate, MovesTest
 from harness import wait_until
+from meta_harness import pairs
 
 KEY = b"bull:mail:1"
 CHANGES = (("LEARN", "bullmq", "bull:mail", "PAUSE", 60000), ("DEL", "bull:mail", "FORCE"), ("SET", "app", "bull:{*}:*", "FORCE"), ("DEL", "app", "FORCE"))
+INVALIDATE_ALL = [b"invalidate", None]
 CALL = "return redis.call(unpack(ARGV))"
 
 
@@ -22,7 +25,7 @@ class OutdatedProxy(MovesTest):
         proxy.stop()
 
     @contextlib.contextmanager
-    def missing(self, change, count=1, **directives):
+    def polled(self, count, **directives):
         """Yields clients of separate proxies. Without the metadata service, each polls at its start and after a rejection."""
 
         def polls():
@@ -33,8 +36,139 @@ class OutdatedProxy(MovesTest):
             clients = [stack.enter_context(self.unmanaged(**directives)) for _ in range(count)]
             self.assertEqual([c("DEL", "missing") for c in clients], [0] * count)
             wait_until(lambda: polls() >= before + count, 30, "the first polls")
+            yield clients
+
+    @contextlib.contextmanager
+    def missing(self, change, count=1, **directives):
+        """Yields such clients, whose proxies have missed the change."""
+        with self.polled(count, **directives) as clients:
             self.c.ok("KEYWAY", "FAMILY", *change)
             yield clients
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_every_kind_of_request(self):
+        """Each kind has a queue and a proxy of its own. It ends with the given reply, as it would on a current proxy."""
+        first, second = (self.cluster.key(shard, "other") for shard in range(2))
+        large = b"x" * (3 << 20)
+
+        def kinds(job, wait):
+            return {
+                "read": ([("HGET", job, "data")], b"1"),
+                "write": ([("HINCRBY", job, "data", 1)], 2),
+                "pipeline": ([("HINCRBY", job, "data", 1)] * 20 + [("HGET", job, "data")], b"21"),
+                "upload": ([("HSET", job, "data", large)], 0),
+                "cursor": ([("HSCAN", job, 0)], [b"0", [b"data", b"1"]]),
+                "split": ([("EXISTS", first, job, second, wait)], 2),
+                "blocking": ([("BLPOP", wait, 0)], [wait, b"1"]),
+                "blocking across slots": ([("BLPOP", first, second, wait, 0)], [wait, b"1"]),
+                "transaction": ([("MULTI",), ("HINCRBY", job, "data", 1), ("EXEC",)], [2]),
+                "transaction across slots": ([("MULTI",), ("HLEN", job), ("GET", first), ("GET", second), ("EXEC",)], [1, None, None]),
+                "script": ([("EVAL", "return redis.call('HINCRBY', KEYS[1], 'data', 1)", 1, job)], 2),
+                "computed key": ([("EVAL_RO", CALL, 0, "HGET", job, "data")], b"1"),
+                "sort": ([("SORT_RO", wait, "BY", "nosort", "GET", job[:-1] + b"*->data")], [b"1"]),
+                "tracking": ([("HELLO", 3), ("CLIENT", "TRACKING", "ON"), ("HGET", job, "data")], b"1"),
+                "keys": ([("KEYS", job)], [job]),
+                "scan with many options": ([("SCAN", 0, *("MATCH", job) * 20, "COUNT", 10**6)], [b"0", [job]]),
+                "listing in a transaction": ([("MULTI",), ("KEYS", job), ("EXEC",)], [[job]]),
+                "other database": ([("SELECT", 2), ("KEYS", "*")], []),
+            }
+
+        names = {kind: (b"bull:q%d:1" % n, b"bull:q%d:wait" % n) for n, kind in enumerate(kinds(b"", b""))}
+        for change in (("LEARN", "bullmq", "bull:*", "PAUSE", 60000), CHANGES[2]):
+            for job, wait in names.values():
+                self.c.pipeline([("DEL", job, wait), ("HSET", job, "data", 1), ("RPUSH", wait, 1)])
+            with self.missing(change, len(names)) as clients:
+                for c, kind in zip(clients, names):
+                    commands, expected = kinds(*names[kind])[kind]
+                    try:
+                        replies = c.pipeline(commands)
+                        reply = c.read() if INVALIDATE_ALL in replies else replies[-1]
+                    except TimeoutError:
+                        self.fail("no reply to %r after %s" % (kind, change))
+                    self.assertEqual(reply, expected, (kind, change))
+
+    def test_flush_deletes_the_moved_keys(self):
+        for command in ("FLUSHDB", "FLUSHALL"):
+            self.fill(100)
+            with self.missing(DEL[2:] if self.families() else SET[2:]) as (c,):
+                c.ok(command)
+                self.assertEqual(self.stored(), [])
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_nothing_runs_while_the_families_cannot_be_read(self):
+        self.c.ok("HSET", KEY, "data", 1)
+        commands = [("KEYS", "bull:mail:*"), ("SCAN", 0), ("RANDOMKEY",), ("DBSIZE",), ("WATCH", KEY), ("DEL", KEY)]
+
+        def set_rule(rule):
+            for node in self.primaries():
+                node("ACL", "SETUSER", "outdated", rule)
+
+        with self.polled(1, **{"cluster-client-username": "outdated"}) as (c,):
+            self.assertEqual(c("KEYS", "*"), [KEY])  # the first connection to a node resets the user
+            set_rule("-kw.families")
+            self.c.ok("KEYWAY", "FAMILY", *CHANGES[0])
+            c.ok("CONFIG", "SET", "request-timeout", 500)
+            for command in commands:
+                reply = c(*command)
+                self.assertIn(getattr(reply, "code", reply), ("TRYAGAIN", "TIMEOUT"), command)
+            set_rule("+kw.families")
+            wait_until(lambda: c("KEYS", "bull:mail:*") == [KEY], 30, "the new families")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_watch_of_a_missing_key_spans_a_change(self):
+        """The node has no key to delete, so it raises no event for the watched name."""
+        transaction = [("MULTI",), ("PING",), ("EXEC",)]
+        for change in CHANGES:
+            self.c.ok("DEL", KEY)
+            with self.polled(4) as clients:
+                for c, watched in zip(clients, ([KEY], ["other", KEY], ["other"], ["other", "another"])):
+                    c.ok("WATCH", *watched)
+                self.c.ok("KEYWAY", "FAMILY", *change)
+                self.c.ok("HSET", KEY, "data", 1)
+                self.assertEqual([c.pipeline(transaction)[-1] for c in clients], [None, None, [b"PONG"], [b"PONG"]], change)
+
+    def test_listeners_follow_a_change_without_sending_anything(self):
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "notify-keyspace-events", "Kh")
+            self.addCleanup(node, "CONFIG", "SET", "notify-keyspace-events", "")
+        gate = self.enterContext(Gate(self.meta.leader().port))
+        proxy = self.start_proxy({**self.directives, "workers": 1, "meta-nodes": gate.addr})
+        subscriber, tracker = (self.enterContext(proxy.client()) for _ in range(2))
+        channel = b"__keyspace@0__:" + KEY
+        subscriber.pipeline([("SUBSCRIBE", channel)])
+        tracker.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON"), ("HGET", KEY, "data")])
+        gate.is_open = False
+        self.c.ok("KEYWAY", "FAMILY", *CHANGES[0])
+        self.assertEqual(tracker.read(), INVALIDATE_ALL)
+        message = harness.Worker(subscriber.read)
+        wait_until(lambda: self.c.ok("HINCRBY", KEY, "data", 1) and not message.is_alive(), 30, "a notification")
+        self.assertEqual(message.finish(), [b"message", channel, b"hincrby"])
+        # It cannot remove its own registration, so later changes would wait for it.
+        listed = map(pairs, self.meta.leader().keyway("PROXIES"))
+        (registration,) = [row["id"] for row in listed if row["address"].endswith(":%d" % proxy.port)]
+        self.meta.leader().keyway("PROXY", "REMOVE", registration)
+
+    def test_counts_and_listings_omit_the_copies_of_a_running_change(self):
+        self.fill(5000)
+        with self.polled(2) as (counter, lister):
+            change = self.start_change(*SET, "FORCE")
+            self.addCleanup(self.allow_moves)
+            with self.leader_stopped(lambda: self.stored_count() > 5500):
+                self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|next")
+            counts = counter("DBSIZE"), len(lister("KEYS", "app:*"))
+            self.allow_moves()
+            self.assertEqual((change.finish(), counts), (b"OK", (5000, 5000)))
+
+    def test_a_promoted_replica_rejects_outdated_requests(self):
+        self.c.ok("HSET", KEY, "data", 1)
+        with self.missing(CHANGES[0], 2) as (lister, reader):
+            for shard in range(2):
+                self.wait_for_replicas()
+                self.assertSuccess(self.cli("failover", shard + 1))
+            self.assertEqual((lister("KEYS", "bull:mail:*"), reader("HGET", KEY, "data")), ([KEY], b"1"))
 
     @pytest.mark.core
     @pytest.mark.long
@@ -110,18 +244,54 @@ class OutdatedProxy(MovesTest):
                 self.assertEqual(c.pipeline([("MULTI",), ("HLEN", KEY), ("GET", other), ("EXEC",)])[-1], [1, None])
 
 
+class WithoutModule(unittest.TestCase):
+    def test_nodes_need_no_tags(self):
+        """The first listing is sent before the proxy knows that the module is missing."""
+        cluster = harness.Cluster(2, module=False)
+        self.addCleanup(cluster.stop)
+        proxy = harness.Proxy(cluster, {"workers": 1})
+        self.addCleanup(proxy.stop)
+        with proxy.client() as c:
+            self.assertEqual(c.pipeline([("KEYS", "*"), ("SET", "a", 1), ("KEYS", "*"), ("DBSIZE",)]), [[], b"OK", [b"a"], 1])
+            self.assertEqual(c.pipeline([("WATCH", "a"), ("MULTI",), ("GET", "a"), ("EXEC",)])[-1], [b"1"])
+
+
 class ReusedNode(MovesTest):
     shards = {"primaries": 2, "replicas": 0, "node_timeout": 60000}
 
-    def test_brings_no_families_from_its_former_cluster(self):
-        self.fill(10)
+    def former_member(self, *reset):
+        """Returns a node that had families when it was reset."""
         former = harness.Cluster(1)
         self.addCleanup(former.stop)
         (node,) = former.nodes
         node("KW.MOVE", "SET", 2**52, 1, "settled", "", bytes([0, 3, 1, 5]) + b"app:", "app {app}:*", "")
-        node("CLUSTER", "RESET", "HARD")  # as keyway-cli does when it removes a node
-        self.assertSuccess(self.cli("shard", "add", node.addr, "--empty"))
-        self.assertIsNone(node("KW.FAMILIES", 0))
+        with node.client() as c:
+            self.assertNotIsInstance(c.pipeline(reset)[-1], harness.ReplyError)
+        return node
+
+    def test_brings_no_families_from_its_former_cluster(self):
+        self.fill(10)
+        for mode in ("HARD", "SOFT"):
+            node = self.former_member(("CLUSTER", "RESET", mode))
+            self.assertSuccess(self.cli("shard", "add", node.addr, "--empty"))
+            self.assertIsNone(node("KW.FAMILIES", 0), mode)
         self.c.ok("KEYWAY", "FAMILY", "SET", "jobs", "jobs:{*}:*", "FORCE")
         self.assertEqual(self.families(), ["jobs"])
         self.assert_filled(self.c, 10)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_restart_does_not_bring_them_back(self):
+        reset, reuse = ("CLUSTER", "RESET", "SOFT"), ("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        for commands in ([reset, reuse], [("MULTI",), reset, ("EXEC",), reuse]):
+            node = self.former_member(*commands)
+            self.assertIsNone(node("KW.FAMILIES", 0))
+            node.restart()
+            self.assertIsNone(node("KW.FAMILIES", 0))
+
+    def test_a_failed_reset_and_a_restart_keep_them(self):
+        node = self.former_member(("SET", "key", 1), ("CLUSTER", "RESET"), ("PING",))
+        self.assertEqual(node("KW.FAMILIES", 0)[0], 2**52)
+        node.restart()
+        self.assertEqual(node("KW.FAMILIES", 0)[0], 2**52)
+        self.assertRaisesRegex(harness.ReplyError, "LOCKED", node, "KW.KNOWN:0:0", "DBSIZE")
