@@ -229,7 +229,8 @@ def run_stand_ins(options):
         wait_until(lambda: call(proxy, "GET", "x") is None, 120, "the proxy to route a request")
         yield from cost("Proxy without the metadata service", nodes, proxy)
         proxy.kill()
-        meta = meta_harness.MetaCluster(1, {"failover": "no", "down-after": 10000, **baseline.meta_directives()})
+        real("ACL", "SETUSER", real.user, "-cluster|failover")  # stand-ins cannot take leases, so leave failover to them
+        meta = meta_harness.MetaCluster(1, {"down-after": 10000, **baseline.meta_directives()})
         leader = meta.leader()
         stack.callback(leader.kill)
         leader.keyway("ATTACH", stand_ins.as_seen_by(nodes.table, nodes.addresses[0]))

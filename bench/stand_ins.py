@@ -85,6 +85,8 @@ class StandIns:
             return b"$%d\r\n%s\r\n" % (len(text), text)
         if words == (b"CLUSTER", b"MYID"):
             return b"$40\r\n%s\r\n" % node_id(index).encode()
+        if words[0] == b"INFO" and index >= len(self.hosts) // 2:
+            return self._real_reply(words).replace(b"role:master\r\n", b"role:slave\r\n\n")  # of the same length
         return self._real_reply(words)
 
     @functools.cache

@@ -70,8 +70,19 @@ static int load_name(struct kw_config *cfg, const struct kw_config_row *row, con
     return rc;
 }
 
+static int reject_removed_variables(struct kw_config_error *err) {
+    const char *name;
+    for (size_t i = 0; (name = kw_config_removed_name(i)); i++) {
+        char variable[NAME_BYTES];
+        format_env_name(name, variable);
+        const char *value = getenv(variable);
+        if (value && value[0]) return kw_config_reject_removed(variable, &(struct kw_arg){name, strlen(name)}, err);
+    }
+    return 0;
+}
+
 static int load_environment(struct kw_config *cfg, struct kw_config_error *err) {
-    int rc = 0;
+    int rc = reject_removed_variables(err);
     for (size_t i = 0; i < cfg->row_count && rc == 0; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
         const char *short_name = kw_config_short_name(row);

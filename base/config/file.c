@@ -48,6 +48,7 @@ static const char *format_values(const struct kw_arg *tokens, size_t count, char
 
 static int reject_unknown(const struct kw_config *cfg, const char *where, const char *prefix, const struct kw_arg *name,
                           struct kw_config_error *err) {
+    if (kw_config_reject_removed(where, name, err)) return KW_EUNKNOWN;
     const char *suggestion = kw_config_suggest(cfg, name->data, name->len);
     if (!suggestion)
         return kw_config_fail(err, KW_EUNKNOWN, "%s: unknown directive '%s%.64s'", where, prefix, name->data);

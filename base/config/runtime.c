@@ -62,6 +62,7 @@ static int reject(struct kw_config_error *err, const struct kw_config_row *row, 
 }
 
 static int reject_unknown(const struct kw_config *cfg, const struct kw_arg *name, struct kw_config_error *err) {
+    if (kw_config_reject_removed("CONFIG SET failed", name, err)) return KW_EUNKNOWN;
     const char *suggestion = kw_config_suggest(cfg, name->data, name->len);
     return kw_config_fail(err, KW_EUNKNOWN, "Unknown option or number of arguments for CONFIG SET - '%.*s'%s%s%s",
                           (int)(name->len < 128 ? name->len : 128), name->data, suggestion ? "; did you mean '" : "",

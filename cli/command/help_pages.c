@@ -126,8 +126,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {"attach", "Start managing an existing Redis Cluster", .usage = "HOST:PORT [HOST:PORT ...] [options]",
      .description = "Reads the cluster's nodes and slot map from the first address that responds, and stores "
                     "them in the metadata service. Every node must have loaded the Keyway module.\n\n"
-                    "Attaching disables Redis Cluster's built-in failover, unless the metadata nodes have "
-                    "'failover no'. From then on, a failed primary is replaced only while a majority of the "
+                    "Attaching disables Redis Cluster's built-in failover. "
+                    "From then on, a failed primary is replaced only while a majority of the "
                     "metadata nodes are running and can log in to Redis with their own 'cluster-username' and "
                     "'cluster-password' settings. To undo this, run `keyway-cli detach`.",
      .examples = "# Attach the cluster that 10.0.0.11:6379 belongs to\n"

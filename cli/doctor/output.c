@@ -73,8 +73,8 @@ static const struct fault_texts {
                           "script, grant the permission. Otherwise, fail over the shard, then restart the node."},
     [KW_FAULT_MODULE_MISSING] = {"module-missing", "has not loaded the Keyway module",
                                  "have not loaded the Keyway module",
-                                 "Such a replica is not promoted, and such a primary ignores locks and fails "
-                                 "cross-slot writes. " KW_MODULE_FIX},
+                                 "Such a primary fails cross-slot writes. Without any version of the module, it also "
+                                 "ignores locks, and a replica is not promoted. " KW_MODULE_FIX},
     [KW_FAULT_MODULE_ADVISED] =
         {"no-module", "has not loaded the Keyway module", "have not loaded the Keyway module",
          "Cross-slot writes need the metadata service, and the module on every node. " KW_MODULE_FIX},

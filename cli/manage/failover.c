@@ -59,7 +59,6 @@ static const struct {
     {"another failover", "Try again in a moment"},
     {"priority", "To allow promotion, run `CONFIG SET replica-priority 100` on a replica"},
     {"maxmemory", "Raise 'maxmemory' on a replica"},
-    {"failover no", "To let Keyway manage failover, set 'failover yes' on the metadata nodes"},
     {"", "Run `keyway-cli status` to check the shard"}, /* matches any error, so it must be last */
 };
 

@@ -88,7 +88,7 @@ const char *kw_candidate_check(const struct kw_failover_input *input, const stru
     if (!info || !kw_node_info_is_replica(info) || node->primary_index < 0)
         return "its replicas do not report the replica role";
     if (node->restricted) return "its nodes deny commands that a safe failover needs";
-    if (node->needs_module && !info->has_module) {
+    if (node->needs_module && !kw_node_info_runs_lease(info)) {
         return "its replicas have not loaded the Keyway module and would ignore cross-slot locks (add 'loadmodule' for "
                "keyway.so to their configuration and restart them)";
     }

@@ -147,7 +147,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
     out->used_sync &= strcmp(out->link, "up") == 0;
     if (!out->aof_enabled) out->aof_stale = out->aof_offset = 0;
     /* Only the module knows whether a full synchronization has followed the errors. */
-    if (!out->has_module && kw_node_info_is_replica(out)) out->diverged |= out->rejected_writes;
+    if (!kw_node_info_runs_lease(out) && kw_node_info_is_replica(out)) out->diverged |= out->rejected_writes;
     /* Such a replica keeps acknowledging writes, although its data may differ from its primary's. */
     out->diverged |= kw_node_info_has_failed(out, KW_SAFETY_LEAVE_HISTORY);
     return out->role[0] != '\0';

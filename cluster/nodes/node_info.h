@@ -66,7 +66,7 @@ struct kw_node_info {
     long long keys;                                /* in database 0, the only one in a cluster */
     long long evicted_keys, expired_keys;          /* since the node started, as are the next two */
     long long hits, misses;                        /* key lookups */
-    bool has_module;                               /* keyway.so is loaded */
+    bool has_module;                               /* keyway.so is loaded, in this release's version */
     bool never_evicts;                             /* maxmemory-policy is noeviction */
     bool used_sync; /* a linked replica has fallen back from PSYNC to SYNC, so its offset is wrong */
     enum kw_lease_status lease;
@@ -87,6 +87,14 @@ struct kw_replication_position {
     char replid[KW_RUN_ID_LEN + 1]; /* "" if the position is unknown */
     long long offset;
 };
+
+/*
+ * Returns true if the node takes leases and orders, and guards its locks. Every version of the module does, so that
+ * failover keeps working during a rolling upgrade (base/module_version.h).
+ */
+static inline bool kw_node_info_runs_lease(const struct kw_node_info *info) {
+    return info->has_module || info->lease_stamp != 0; /* every version reports the lease's clock */
+}
 
 /* Returns true if the node is a primary that rejects commands with keys, because it has no lease. */
 static inline bool kw_node_info_is_fenced(const struct kw_node_info *info) {

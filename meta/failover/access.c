@@ -36,7 +36,7 @@ static bool prevents_failover(const struct kw_failover *failover, unsigned node)
 void kw_failover_mark_delegated(struct kw_failover *failover) {
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) failover->node_states[i].delegated = false;
-    for (unsigned i = 0; i < map->node_count && kw_failover_enabled(failover); i++) {
+    for (unsigned i = 0; i < map->node_count; i++) {
         int primary = map->nodes[i].primary_index;
         if (primary >= 0 && prevents_failover(failover, i)) failover->node_states[primary].delegated = true;
     }
@@ -49,7 +49,6 @@ void kw_failover_mark_delegated(struct kw_failover *failover) {
 enum kw_failover_mode kw_failover_wanted_mode(void *ctx, const struct kw_probe *probe) {
     const struct kw_failover *failover = ctx;
     int node = kw_map_find(failover->map, probe->id);
-    if (!kw_failover_enabled(failover)) return KW_FAILOVER_BY_REDIS;
     if (node < 0 || probe->access_pending) return KW_FAILOVER_UNDECIDED;
     if (kw_access_denies(&probe->access, KW_CAN_CONFIGURE)) return KW_FAILOVER_UNDECIDED;
     if (!failover->node_states[node].delegated && !prevents_failover(failover, (unsigned)node))
@@ -138,11 +137,10 @@ bool kw_failover_is_outage(const struct kw_failover *failover, const char *id) {
 struct survey {
     const struct kw_probe *rejecting, *denying, *misconfigured; /* the first node of each kind */
     unsigned rejections, denials, down;
-    unsigned capabilities; /* that the current mode needs */
 };
 
 static struct survey take_survey(const struct kw_failover *failover) {
-    struct survey survey = {.capabilities = kw_failover_enabled(failover) ? KW_CAN_FAIL_OVER : KW_CAN_MONITOR};
+    struct survey survey = {0};
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         if (!probe) continue;
@@ -150,10 +148,9 @@ static struct survey take_survey(const struct kw_failover *failover) {
             survey.down++;
         } else if (probe->access.login_error[0]) {
             if (survey.rejections++ == 0) survey.rejecting = probe;
-        } else if (kw_access_denies(&probe->access, survey.capabilities)) {
+        } else if (kw_access_denies(&probe->access, KW_CAN_FAIL_OVER)) {
             if (survey.denials++ == 0) survey.denying = probe;
-        } else if (kw_failover_enabled(failover) &&
-                   kw_maintenance_has_problem(failover->maintenance, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
+        } else if (kw_maintenance_has_problem(failover->maintenance, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
             survey.misconfigured = probe;
         }
     }
@@ -172,7 +169,7 @@ unsigned kw_failover_describe_access(const struct kw_failover *failover, struct 
                       survey.rejecting->access.login_error);
     } else if (survey.denying) {
         kw_str_printf(out, "lacks permissions on %u Redis node%s: ", survey.denials, survey.denials == 1 ? "" : "s");
-        print_denial(out, survey.denying, survey.capabilities);
+        print_denial(out, survey.denying, KW_CAN_FAIL_OVER);
         kw_str_append_text(out,
                            ". Keyway cannot guarantee automatic failover for the affected shards, and leaves it to "
                            "Redis Cluster where it can. Allow these commands for 'cluster-username', and do not "

@@ -108,8 +108,6 @@ static void handle_pause(struct kw_api_call *call) {
         return;
     } else if (kw_api_slot_map(call->api)->node_count == 0) {
         kw_str_resp_error(call->out, "ERR no cluster is attached");
-    } else if (!call->api->options.settings->failover) {
-        kw_str_resp_error(call->out, "ERR Redis Cluster handles failover ('failover no'), so Keyway cannot pause it");
     } else {
         uint64_t until_ms = duration_ms ? kw_clock_wall_us() / 1000 + duration_ms : 0;
         size_t len = (size_t)snprintf(until, sizeof(until), "%llu", (unsigned long long)until_ms);

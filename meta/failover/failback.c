@@ -85,7 +85,7 @@ static bool may_promote(const struct kw_failover *failover, unsigned replica, un
     bool denied = kw_failover_find_obstacle(failover, from->id, KW_CAN_MONITOR | KW_CAN_PAUSE, &why) ||
                   kw_failover_find_obstacle(failover, to->id, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why);
     kw_str_deinit(&why);
-    return !denied && to->info.priority != 0 && !kw_failover_lacks_module(failover, to->id) &&
+    return !denied && to->info.priority != 0 && kw_node_info_runs_lease(&to->info) &&
            kw_node_info_release(&to->info) <= kw_node_info_release(&from->info) &&
            kw_node_info_reads_dumps(&from->info, &to->info);
 }
@@ -130,7 +130,7 @@ void kw_failback_tick(struct kw_failover *failover) {
     const struct kw_failback_settings *settings = &failover->options.settings->failback;
     struct kw_placement_move move;
     uint64_t now_ms = kw_clock_ms();
-    bool idle = failover->is_leader && kw_failover_enabled(failover) && is_idle(failover);
+    bool idle = failover->is_leader && is_idle(failover);
     /* A new map also reveals a replica that left its in-sync set between two ticks. */
     if (!idle || failover->idle_map_version != failover->map->version) {
         failover->idle_map_version = failover->map->version;

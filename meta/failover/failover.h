@@ -112,9 +112,6 @@ unsigned kw_durability_weakest(const struct kw_meta_state *state);
  */
 long long kw_failover_pause_left_ms(const struct kw_meta_state *state);
 
-/* Returns the setting 'failover'. Without it, no replica is in an in-sync set. */
-bool kw_failover_enabled(const struct kw_failover *failover);
-
 /* Returns the Unix time until which primary `id` may have served, as this node saw it. It stops during an outage. */
 uint64_t kw_failover_served_until_ms(const struct kw_failover *failover, const char *id);
 

@@ -63,11 +63,10 @@ static bool wants_lease(const struct kw_failover *failover, const struct shards 
     bool renewable = false;
     for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, (unsigned)i);
-        renewable |= !probe || !probe->info.role[0] || probe->info.has_module;
+        renewable |= !probe || !probe->info.role[0] || kw_node_info_runs_lease(&probe->info);
     }
     const struct kw_probe *probe = kw_failover_probe_at(failover, (unsigned)primary);
-    return renewable && (!probe || !probe->info.role[0] || probe->info.has_module) &&
-           failover->options.settings->primary_lease && kw_failover_enabled(failover) &&
+    return renewable && (!probe || !probe->info.role[0] || kw_node_info_runs_lease(&probe->info)) &&
            !failover->node_states[primary].delegated;
 }
 
@@ -78,7 +77,7 @@ static bool is_bypassed(const struct kw_failover *failover, const struct shards 
         return kw_node_info_is_replica(&own->info) && !own->info.order.term;
     for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
         const struct kw_probe *probe = informed_probe(failover, i);
-        if (probe && !failover->map->nodes[i].replaced && probe->info.has_module && probe->info.lease == KW_LEASE_OFF &&
+        if (probe && !failover->map->nodes[i].replaced && kw_node_info_runs_lease(&probe->info) && probe->info.lease == KW_LEASE_OFF &&
             !probe->info.loading && !kw_node_info_is_replica(&probe->info))
             return true;
     }
@@ -146,7 +145,7 @@ static bool is_demoted(const struct kw_map *map, const struct kw_map_node *prima
 static enum lease_change find_change(const struct kw_failover *failover, const struct shards *shards, int index) {
     const struct kw_probe *probe = informed_probe(failover, index);
     const struct kw_map_node *node = &failover->map->nodes[index];
-    if (!probe || !probe->info.has_module || node->primary_index < 0 ||
+    if (!probe || !kw_node_info_runs_lease(&probe->info) || node->primary_index < 0 ||
         !kw_maintenance_may_manage(failover->maintenance, node->id))
         return LEASE_KEEP;
     const struct kw_node_info *info = &probe->info;
@@ -159,10 +158,9 @@ static enum lease_change find_change(const struct kw_failover *failover, const s
         return LEASE_KEEP;
     if (node->primary && term && is_demoted(failover->map, node, info)) return LEASE_TAKE_OVER;
     if (node->primary == kw_node_info_is_replica(info)) return LEASE_KEEP;
-    /* Even with the lease turned off, a restarted primary is first compared with its replicas. */
+    /* Even if its shard needs no lease, a restarted primary is first compared with its replicas. */
     const struct kw_failover_node_state *node_state = &failover->node_states[index];
-    if (node->primary && info->lease == KW_LEASE_WAITING && !node_state->kept && !node_state->delegated &&
-        kw_failover_enabled(failover))
+    if (node->primary && info->lease == KW_LEASE_WAITING && !node_state->kept && !node_state->delegated)
         return LEASE_KEEP;
     if (!wants_lease(failover, shards, node->primary_index))
         return info->lease == KW_LEASE_OFF ? LEASE_KEEP : LEASE_OFF;
@@ -400,7 +398,7 @@ static void review_order(const struct kw_failover *failover, const struct shards
         const struct kw_probe *probe = failover->map->nodes[i].replaced ? informed_probe(failover, i) : NULL;
         if (!probe || !kw_node_info_is_replica(&probe->info) || failover->node_states[i].disputed_ms) continue;
         bool obeys = probe->info.order.term == node->term && strcmp(probe->info.order.followed, node->id) == 0;
-        if (obeys || !node->term || !probe->info.has_module) edit(failover, fresh, i)->replaced = false;
+        if (obeys || !node->term || !kw_node_info_runs_lease(&probe->info)) edit(failover, fresh, i)->replaced = false;
     }
 }
 

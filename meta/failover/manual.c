@@ -74,10 +74,6 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
         done(ctx, "this metadata node is not monitoring the Redis nodes");
         return;
     }
-    if (!kw_failover_enabled(failover)) {
-        done(ctx, "Redis Cluster handles failover ('failover no'). Send CLUSTER FAILOVER to the replica");
-        return;
-    }
     if (to && strcmp(to, from) == 0) {
         done(ctx, kw_failover_keep_primary(failover, from));
         return;

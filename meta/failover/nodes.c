@@ -30,10 +30,6 @@ struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failove
     return failover ? failover->maintenance : NULL;
 }
 
-bool kw_failover_enabled(const struct kw_failover *failover) {
-    return failover->options.settings->failover;
-}
-
 const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover) {
     return failover->options.auth;
 }

@@ -98,7 +98,7 @@ static void advance(struct kw_failover *failover, int index, kw_failover_done *d
 
 const char *kw_failover_check_rebuild(const struct kw_failover *failover, const char *id) {
     int index = failover && failover->is_leader ? kw_map_find(failover->map, id) : -1;
-    if (index < 0 || !kw_failover_enabled(failover)) return "Keyway does not manage its failover ('failover no')";
+    if (index < 0) return "this metadata node is not the leader, or does not know it";
     return find_obstacle(failover, index, kw_clock_ms());
 }
 

@@ -225,7 +225,7 @@ static void verify_slots(struct kw_failover *failover, unsigned index, uint64_t 
 }
 
 void kw_failover_restore_roles(struct kw_failover *failover, uint64_t now) {
-    if (!failover->prober || !kw_failover_enabled(failover) || failover->op_version) return;
+    if (!failover->prober || failover->op_version) return;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
         follow_moved_primary(failover, i, now);

@@ -106,7 +106,6 @@ void kw_failover_send_vote(struct kw_failover *failover) {
  * that one should lead. If the transfer fails, it is retried later.
  */
 void kw_failover_check_reachability(struct kw_failover *failover) {
-    if (!kw_failover_enabled(failover)) return;
     struct kw_str problem = {0};
     unsigned down = kw_failover_describe_access(failover, &problem), fewer;
     kw_str_deinit(&problem);

@@ -147,7 +147,6 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     struct kw_maintenance_options maintenance = {.raft_node = options->raft_node,
                                                  .authority = failover->authority,
                                                  .auth = options->auth,
-                                                 .failover_enabled = &options->settings->failover,
                                                  .prober = &failover->prober,
                                                  .wanted_mode = kw_failover_wanted_mode,
                                                  .ctx = failover};

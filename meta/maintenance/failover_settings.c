@@ -12,10 +12,6 @@ enum { MODE_CHECK_MS = 5000 };
 static void finish_mode_change(struct kw_maintained_node *node) {
     struct kw_maintained_process *process = &node->process;
     bool restoring = node->target_mode == KW_SETTINGS_RESTORED;
-    /* With 'failover no', the service does not need CONFIG on a node that it has never changed. */
-    if (restoring && process->mode == KW_SETTINGS_UNKNOWN && !process->rewrite_pending &&
-        !*node->maint->options.failover_enabled)
-        node->error[0] = '\0';
     if (kw_maintenance_record_outcome(node, KW_PROBLEM_MANAGED_SETTINGS, &process->mode_retry_ms)) {
         process->mode = node->target_mode;
         process->configured = !restoring;
@@ -84,7 +80,7 @@ void kw_maintenance_begin_mode_change(struct kw_maintained_node *node, enum kw_s
     kw_node_config_query(query);
     kw_maintenance_begin_step(node, finish_mode_change);
     node->target_mode = mode;
-    if (mode == KW_SETTINGS_RESTORED && kw_maintenance_running_probe(node)->info.has_module)
+    if (mode == KW_SETTINGS_RESTORED && kw_node_info_runs_lease(&kw_maintenance_running_probe(node)->info))
         kw_maintenance_send_command(node, kw_maintenance_on_plain_reply, KW_ARRAY_LEN(lease_off), lease_off, NULL);
     kw_maintenance_send_command(node, on_info, KW_ARRAY_LEN(info), info, NULL);
     kw_maintenance_send_command(node, on_config, KW_ARRAY_LEN(query), query, NULL);

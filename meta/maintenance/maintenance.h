@@ -41,7 +41,6 @@ struct kw_maintenance_options {
     struct kw_raft_node *raft_node; /* borrowed, like the other pointers */
     const struct kw_authority *authority;
     const struct kw_control_link_auth *auth;
-    const bool *failover_enabled;
     struct kw_prober *const *prober; /* points to NULL while no cluster is attached */
     /* Returns whose failover the Redis node should be configured for. */
     enum kw_failover_mode (*wanted_mode)(void *ctx, const struct kw_probe *probe);

@@ -86,9 +86,6 @@ static bool can_start(struct kw_api_call *call, struct plan *plan) {
     kw_migration_op_deinit(&last);
     if (plan->map->node_count == 0) {
         why = "no cluster is attached";
-    } else if (!call->api->options.settings->failover) {
-        why = "slot migration could lose keys while Redis Cluster handles failover ('failover no'). Set 'failover yes' "
-              "on the metadata nodes";
     } else if (is_denied(call->api, &obstacle)) {
         why = obstacle.data;
     } else if (!ended && !plan->dry_run) {
@@ -366,7 +363,7 @@ static void handle_affinity(struct kw_api_call *call) {
     if (call->arg_count > 2 && !kw_api_parse_number(call, 2, 1, &has_queue)) return;
     struct kw_str obstacle = {0};
     bool is_needed = !has_queue || kw_learning_has_given_up(call->api);
-    if (is_needed && call->api->options.settings->failover && !is_denied(call->api, &obstacle))
+    if (is_needed && !is_denied(call->api, &obstacle))
         kw_migration_report_coaccess(call->api->migration, (unsigned)slot, (unsigned)anchor);
     kw_str_deinit(&obstacle);
     kw_str_resp_simple(call->out, "OK");

@@ -65,7 +65,6 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "", "DNS names of the Redis nodes, as host:port, for nodes that can return at a new IP address. A name can have many addresses, like a headless service in Kubernetes. While a node is missing, the leader looks for it at these addresses, and then tells the other nodes where it is", kw_discovery_seeds_check, NULL),
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "ACL user for connections to the Redis nodes. If unset, the default user is used", NULL, kw_meta_apply_auth),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for connections to the Redis nodes", NULL, kw_meta_apply_auth),
-    {"failover", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, failover), "yes", 0, 0, NULL, NULL, NULL, "Let the metadata service replace failed primaries. If set to no, Redis Cluster's built-in failover is used instead. Use the same value on all metadata nodes", NULL, NULL},
     {"down-after", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, down_after_ms), "1000", 200, 600000, NULL, NULL, "milliseconds", "Time without a response from a Redis node or its host before the node is considered down. A crashed process is detected immediately", NULL, NULL},
     INT("busy-timeout", busy_timeout_ms, KW_CONFIG_MUTABLE, "15000", 0, 3600000, "milliseconds", "Time without a response before a Redis node is considered down although its host still acknowledges TCP segments, as during a slow command. Set 'request-timeout' on the proxies at least 3 seconds higher. 0 uses 'down-after'"),
     INT("failback-interval", failback.interval_s, KW_CONFIG_MUTABLE, "60", 0, 604800, "seconds", "Time for which the cluster must be healthy and idle before each planned failover that spreads the primaries over hosts and zones. After a failover that an operator requested, or one that was aborted, failback waits for 60 intervals, or at most an hour. 0 disables automatic failback"),
@@ -74,7 +73,6 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     {"move-share", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.share_percent), "80", 1, 100, NULL, NULL, "percent", "Maximum share of a Redis node's time that a slot migration may use. Capped at 40% while clients are short of connections", NULL, NULL},
     {"move-max-p99-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.max_p99_ms), "3", 0, 60000, NULL, NULL, "milliseconds", "Throttle a slot migration, to no less than a quarter of its speed, while a proxy's p99 latency exceeds both this value and twice its earlier level. 0 disables all throttling based on client traffic", NULL, NULL},
     {"move-together-for", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, affinity_ttl_s), "600", 0, 31536000, NULL, NULL, "seconds", "Migrate slots that cross-slot operations often use together to one shard, and keep them there until they have not been used together for this long. Proxies report such slots every 10 seconds. 0 disables it", NULL, NULL},
-    {"primary-lease", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, primary_lease), "yes", 0, 0, NULL, NULL, NULL, "Let a primary that has the server module serve only while it holds a lease. If set to no, a replaced or restarted primary can overwrite newer data. Use the same value on all metadata nodes", NULL, NULL},
     {"failover-max-loss", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, failover_max_loss_s), "2", -1, 31536000, NULL, NULL, "seconds", "Maximum seconds of writes that an automatic failover may lose, at least 2. A higher value lets Keyway promote a replica that has left the in-sync set, which can also tear cross-slot transactions. -1 removes the limit, which suits a cache. Use the same value on all metadata nodes", valid_max_loss, NULL},
     {"keep-lost", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, keep_lost), "no", 0, 0, NULL, NULL, NULL, "Preserve a former primary's old data on its disk if it rejoins with writes that the new primary never received. Also set 'repl-diskless-sync-delay' to 5 on the Redis nodes, so that a resynchronization does not come first", NULL, NULL},
 #include "base/tls/settings_table.inc"
@@ -214,8 +212,7 @@ const struct kw_config_topic kw_meta_settings_topics[] = {
     {"Raft and storage", "dir election-timeout disk-timeout snapshot-entries"},
     {"Quotas", "lock-prefix-user-quota"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password"},
-    {"Failover", "failover down-after busy-timeout failover-max-loss primary-lease keep-lost failback-interval "
-                 "zones"},
+    {"Failover", "down-after busy-timeout failover-max-loss keep-lost failback-interval zones"},
     {"Slot migration", "move-max-block-ms move-share move-max-p99-ms move-together-for"},
     {"TLS", "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "
             "tls-client-key-file tls-ca-cert-file tls-ca-cert-dir tls-auth-clients tls-verify-host"},

@@ -33,7 +33,7 @@ struct kw_meta_settings {
     long long snapshot_entries;
     long long maxclients;
     long long prefix_user_quota; /* bytes */
-    bool failover, keep_lost, primary_lease;
+    bool keep_lost;
     long long down_after_ms, busy_timeout_ms, failover_max_loss_s;
     struct kw_failback_settings failback;
     struct kw_pace_limits migration;

@@ -25,7 +25,7 @@ static const char advice[] = "Allow these commands for 'cluster-username', and d
 
 void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_map *map = kw_api_slot_map(api);
-    for (size_t i = 0; i < KW_ARRAY_LEN(features) && api->options.settings->failover; i++) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(features); i++) {
         struct kw_str text = {0};
         for (unsigned node = 0; node < map->node_count && !text.len; node++) {
             const struct kw_probe *probe = kw_failover_probe(api->failover, map->nodes[node].id);
@@ -43,7 +43,6 @@ struct check {
     struct kw_api_pending *pending; /* NULL once it has been completed */
     struct kw_control_link *link;   /* owned */
     const struct kw_control_link_auth *auth;
-    bool manages_failover;
 };
 
 static void finish(struct check *check, const char *result, const char *detail) {
@@ -78,7 +77,7 @@ static void on_checked(void *ctx, const struct kw_access *access) {
         finish(check, "rejected", text.data);
     } else if (access->restart_risk) {
         finish(check, "unsafe", access->restart_risk);
-    } else if (access->denied && check->manages_failover) {
+    } else if (access->denied) {
         describe_restriction(&text, access, KW_CAN_FAIL_OVER,
                              "Redis Cluster's own failover stays on for its shard, and slot migration is disabled");
         for (size_t i = 0; i < KW_ARRAY_LEN(features); i++) {
@@ -119,7 +118,6 @@ static void handle_check(struct kw_api_call *call) {
     struct check *check = kw_calloc(1, sizeof(*check));
     check->pending = kw_api_defer(call);
     check->auth = kw_failover_auth(call->api->failover);
-    check->manages_failover = call->api->options.settings->failover;
     struct kw_control_link_options options = {
         .host = host,
         .port = (unsigned)port,

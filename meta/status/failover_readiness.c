@@ -33,7 +33,7 @@ struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primar
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
         if (node->primary || node->primary_index != (int)primary) continue;
         result.replicas++;
-        if (kw_api_sync(api, node) == KW_SYNC_IN) {
+        if (node->sync == KW_SYNC_IN) {
             long long lag = kw_api_lag(api, node);
             result.in_sync++;
             if (lag >= 0 && (result.loss_bytes < 0 || lag < result.loss_bytes)) result.loss_bytes = lag;
@@ -44,7 +44,7 @@ struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primar
     }
     if (result.in_sync > 0) result.blocked = kw_failover_forecast(api->failover, map->nodes[primary].id);
     if (result.blocked) result.loss_bytes = -1;
-    if (result.in_sync > 0 || !api->options.settings->failover) result.best = NULL;
+    if (result.in_sync > 0) result.best = NULL;
     if (result.best) result.stale_ms = kw_api_stale_ms(api, result.best);
     return result;
 }
@@ -52,8 +52,6 @@ struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primar
 void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_exposure *exposure, struct kw_str *out) {
     if (exposure->replicas == 0) {
         kw_str_append_text(out, "no failover; there is no replica");
-    } else if (!api->options.settings->failover) {
-        kw_str_append_text(out, "Redis Cluster promotes a replica, whose data may be of any age");
     } else if (exposure->blocked) {
         kw_str_printf(out, "no safe failover; %s", exposure->blocked);
     } else if (exposure->in_sync == 0 && !exposure->best) {
@@ -78,7 +76,7 @@ void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_expo
 void kw_api_unprotected_shards(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_map *map = kw_api_slot_map(api);
     unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(api));
-    for (unsigned i = 0; i < map->node_count && api->options.settings->failover; i++) {
+    for (unsigned i = 0; i < map->node_count; i++) {
         if (!map->nodes[i].primary || kw_failover_is_unavailable(api->failover, map->nodes[i].id)) continue;
         struct kw_api_exposure exposure = kw_api_exposure(api, i);
         struct kw_str text = {0};

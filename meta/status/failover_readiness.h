@@ -6,11 +6,6 @@
 
 #include "meta/api/call.h"
 
-/* Returns a replica's place in the in-sync set. It is unknown with 'failover no', because the leader keeps no sets. */
-static inline enum kw_sync kw_api_sync(const struct kw_api *api, const struct kw_map_node *node) {
-    return api->options.settings->failover ? node->sync : KW_SYNC_UNKNOWN;
-}
-
 /* Returns the last replication offset that a node reported, or -1 if it is unknown or the node is down. */
 long long kw_api_offset(const struct kw_api *api, const struct kw_map_node *node);
 /* Returns the bytes by which a node trails its primary, or -1 if that is unknown. */

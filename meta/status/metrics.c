@@ -80,7 +80,7 @@ static void write_exposure(const struct kw_api *api, struct kw_exposition *e) {
             struct kw_api_exposure shard = kw_api_exposure(api, i);
             const long long values[FAMILIES] = {
                 [REPLICAS] = shard.replicas,
-                [IN_SYNC] = api->options.settings->failover ? (long long)shard.in_sync : -1,
+                [IN_SYNC] = shard.in_sync,
                 [LOSS] = shard.loss_bytes,
                 [AGE] = shard.stale_ms < 0 ? -1 : shard.stale_ms / 1000,
             };

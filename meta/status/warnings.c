@@ -35,6 +35,7 @@ enum fault {
     LAGGING,
     NO_PERSISTENCE,
     NO_MODULE,
+    OTHER_MODULE,
     FAULT_COUNT
 };
 
@@ -78,6 +79,8 @@ static const struct fault_text {
     [NO_MODULE] = {"has not loaded the Keyway module", "have not loaded the Keyway module",
                    "Such a replica is not promoted, and such a primary ignores locks and fails cross-slot "
                    "writes. " KW_MODULE_FIX},
+    [OTHER_MODULE] = {"has another version of the Keyway module", "have other versions of the Keyway module",
+                      "Failover works, but such a primary fails cross-slot writes and receives no slots. " KW_MODULE_FIX},
 };
 
 struct finding {
@@ -105,7 +108,7 @@ static bool is_up(const struct kw_probe *probe) {
 
 static void check_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
     const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
-    enum kw_sync sync = kw_api_sync(all->api, &all->map->nodes[node]);
+    enum kw_sync sync = all->map->nodes[node].sync;
     if (!is_up(probe) && all->map->nodes[node].replaced) add(all, ABSENT_PRIMARY, node);
     if (is_up(probe) && is_up(primary) && kw_node_info_release(&probe->info) < kw_node_info_release(&primary->info))
         add(all, OLDER_RELEASE, node);
@@ -125,6 +128,12 @@ static void check_replica(struct findings *all, unsigned node, const struct kw_p
     }
 }
 
+static void check_module(struct findings *all, unsigned node) {
+    const char *id = all->map->nodes[node].id;
+    if (!kw_failover_lacks_module(all->api->failover, id)) return;
+    add(all, kw_node_info_runs_lease(&kw_failover_probe(all->api->failover, id)->info) ? OTHER_MODULE : NO_MODULE, node);
+}
+
 static void check_shard(struct findings *all, unsigned shard) {
     KW_ASSERT(shard < all->map->node_count);
     const struct kw_map *map = all->map;
@@ -135,9 +144,9 @@ static void check_shard(struct findings *all, unsigned shard) {
         replicas++;
         down += kw_failover_is_down(all->api->failover, map->nodes[i].id);
         check_replica(all, i, primary);
-        if (kw_failover_lacks_module(all->api->failover, map->nodes[i].id)) add(all, NO_MODULE, i);
+        check_module(all, i);
     }
-    if (kw_failover_lacks_module(all->api->failover, map->nodes[shard].id)) add(all, NO_MODULE, shard);
+    check_module(all, shard);
     if (is_up(primary) && primary->info.parked_slots > 0) add(all, PARKED, shard);
     if (replicas == 0) add(all, NO_REPLICA, shard);
     if (replicas > 0 && down == replicas) add(all, NO_REACHABLE_REPLICA, shard);

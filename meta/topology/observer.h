@@ -1,5 +1,5 @@
 /*
- * Records topology changes that Keyway did not make, including those made while failover is off. While this node is the
+ * Records topology changes that Keyway did not make, such as an election in a shard that it leaves to Redis Cluster. While this node is the
  * leader and a cluster is attached, it polls the Redis nodes for their roles and slots (cluster/discovery/discovery.h)
  * and submits each change as a new map. Otherwise it has no connections.
  *

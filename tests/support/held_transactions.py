@@ -2,8 +2,9 @@
 A base class for tests of cross-slot transactions that are in progress.
 
 The tests stop a transaction at a known step. A frozen replica holds it after a step on that shard, because every step
-must be replicated before the next one. CLIENT PAUSE holds it before a step. The metadata service would remove that replica
-from the in-sync set, so most tests set `failover no` and promote replicas themselves.
+must be replicated before the next one. CLIENT PAUSE holds it before a step. A shard that Keyway fails over stops waiting
+for that replica after a second. Most tests therefore deny the metadata service CLUSTER FAILOVER, which leaves the shards to
+Redis Cluster, and promote replicas themselves.
 """
 
 import harness
@@ -11,6 +12,7 @@ from harness import encode, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
 
 NEVER_MS = 600000
+LIMITED_USER = "cannot-promote"
 HOME, PARTICIPANT, OTHER = range(3)
 TRANSFER = "redis.call('DECRBY', KEYS[1], 30) return redis.call('INCRBY', KEYS[2], 30)"
 # The last call makes a third hop, back on the home shard.
@@ -51,6 +53,14 @@ def has_locks(node):
     return bool(node("KEYS", "keyway:{*}locks"))
 
 
+def add_limited_user(node):
+    node("ACL", "SETUSER", LIMITED_USER, "on", ">" + node.password, "~*", "&*", "+@all", "-cluster|failover")
+
+
+def is_left_to_redis(node):
+    return node.info("keyway")["keyway_lease"] == "off" and node("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"no"
+
+
 class FaultTest(harness.ProxyTest):
     """
     `proxy` survives every test. A test that kills a proxy starts a second one, `coordinator`. Only then can a proxy take
@@ -59,14 +69,22 @@ class FaultTest(harness.ProxyTest):
 
     REPLICAS = 1
     NODE_TIMEOUT = NEVER_MS
-    FAILOVER = "no"
+    KEYWAY_FAILS_OVER = False
 
     @classmethod
     def setUpClass(cls):
         cls.cluster = cls.pooled_cluster()
-        cls.meta = MetaCluster(1, {"failover": cls.FAILOVER, "down-after": 60000, "move-together-for": 0})
+        settings = {"down-after": 60000, "move-together-for": 0}
+        if not cls.KEYWAY_FAILS_OVER:
+            settings["cluster-username"] = LIMITED_USER
+            for node in cls.cluster.nodes:
+                add_limited_user(node)
+                cls.addClassCleanup(lambda node=node: node.alive() and node("ACL", "DELUSER", LIMITED_USER))
+        cls.meta = MetaCluster(1, settings)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
+        if not cls.KEYWAY_FAILS_OVER:
+            wait_until(lambda: all(map(is_left_to_redis, cls.cluster.nodes)), 30, "the shards to be left to Redis Cluster")
         cls.DIRECTIVES = {"workers": 1, "meta-secret": SECRET, "meta-nodes": cls.meta.addresses(), "request-timeout": NEVER_MS}
         cls.proxy = cls.ready_proxy()
 
@@ -175,6 +193,8 @@ class FaultTest(harness.ProxyTest):
 
     def rejoin(self, node):
         node.start()
+        if not self.KEYWAY_FAILS_OVER:
+            add_limited_user(node)
         wait_until(lambda: node.info("replication").get("master_link_status") == "up", 60, "the node to rejoin")
         self.wait_for_replicas()
 

@@ -332,8 +332,7 @@ class MetaCluster:
     def attach(self, cluster):
         """Attaches a harness.Cluster, and waits until a crash of any primary that has a replica would fail over."""
         self.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
-        if self.directives.get("failover") != "no":
-            self.wait_in_sync()
+        self.wait_in_sync()
 
     def in_sync(self):
         """Maps the ID of each Redis replica to whether it is in its shard's in-sync set."""

@@ -5,9 +5,12 @@ import re
 import shutil
 import subprocess
 
+import pytest
+
 import harness
 from cli_harness import FAILED, CliTest
 from harness import Cluster, Proxy, Server, wait_until
+from meta_harness import SECRET, pairs
 
 UNTESTED = "which Keyway is not tested with"
 INCOMPATIBLE = "incompatible version"
@@ -75,3 +78,58 @@ class IncompatibleModule(VersionTest):
         self.cluster.wait_ok()
         self.assertSuccess(self.attach())
         self.assertExit(self.cli("node", "add", self.start_node(**self.OLD).addr, "--replica-of", node.addr), FAILED, INCOMPATIBLE)
+
+
+class RollingUpgrade(VersionTest):
+    """The metadata service is upgraded first, so it must fail over between nodes that have another module version."""
+
+    def other_version(self, node):
+        """Restarts the node with the real module, which reports the previous version to every program."""
+        library, settings = (os.path.join(node.dir, name) for name in ("other.so", "other.conf"))
+        with open(harness.bin_path("keyway.so"), "rb") as original, open(library, "wb") as copy:
+            copy.write(original.read().replace(b"kw.version.", b"kw.earlier."))
+        with open(settings, "w") as file:
+            file.write("loadmodule %s %s\n" % (os.path.abspath(harness.bin_path("old_module.so")), library))
+        node.config = {**node.config, "include": settings}
+        node.restart(module=False)
+
+    def wait_member(self, node):
+        wait_until(lambda: node.info("replication").get("master_link_status") == "up", 30, "the replica to synchronize")
+        wait_until(lambda: node.info("keyway")["keyway_lease"] == "held" and self.meta.in_sync().get(node.id), 30, "a member")
+        wait_until(lambda: pairs(self.meta.leader().keyway("SHARDS")[0])["on_crash"].startswith("a failover loses"), 30, "a candidate")
+
+    def crash(self, primary, successor, client):
+        count = client.ok("INCR", "count")
+        primary.kill()
+        wait_until(lambda: successor("ROLE")[0] == b"master", 30, "the promotion")
+        self.assertEqual(client("GET", "count"), b"%d" % count)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_failover_works_in_every_combination_of_versions(self):
+        self.start_cluster(1, 1)
+        first, second = self.cluster.nodes
+        self.meta.attach(self.cluster)
+        proxy = Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "durable": 1, "request-timeout": 30000})
+        self.addCleanup(proxy.stop)
+        client = self.enterContext(proxy.client())
+
+        second.kill()
+        wait_until(lambda: not self.meta.in_sync()[second.id], 30, "the replica to leave the set")
+        self.other_version(second)
+        self.wait_member(second)
+        self.assertIn(second.addr + " has another version of the Keyway module", self.cli("status").stdout)
+        self.crash(first, second, client)  # from this version to the other
+
+        self.other_version(first)
+        self.wait_member(first)
+        self.crash(second, first, client)  # both have the other version
+
+        del second.config["include"]
+        second.restart(module=True)
+        self.wait_member(second)
+        self.assertSuccess(self.cli("failover", first.addr))  # as the upgrade does
+        self.wait_member(first)
+        self.assertSuccess(self.cli("failover", second.addr))
+        self.wait_member(second)
+        self.crash(first, second, client)  # from the other version to this one

@@ -89,14 +89,6 @@ class Failover(FailoverTest):
         wait_until(lambda: "Restart a replica" in self.cli("failover", 1).stdout, 20, "the dead replica to be noticed")
         self.assertExit(self.cli("failover", 1), FAILED, "%s is still the primary: " % old)
 
-    def test_rejected_when_redis_handles_failover(self):
-        leader = self.meta.leader()
-        leader("CONFIG", "SET", "failover", "no")
-        try:
-            self.assertExit(self.cli("failover", 1), FAILED, "Redis Cluster handles failover", "failover yes")
-        finally:
-            leader("CONFIG", "SET", "failover", "yes")
-
 
 class WithoutPersistence(FailoverTest):
     shards = {**FailoverTest.shards, "config": harness.NO_PERSISTENCE}

@@ -464,12 +464,6 @@ class InSyncSets(HealthTest):
         wait_until(lambda: end.info("replication")["master_port"] == str(primary.port), 30, "the chain to be undone")
         wait_until(lambda: len(self.shard()["in_sync"]) == 2, 30, "both replicas to be in sync")
 
-    def test_no_sets_are_expected_if_redis_handles_failover(self):
-        self.start_meta(directives={"failover": "no"})
-        self.start_cluster()
-        self.assertNotIn("Warning", self.attach().stdout)
-        self.wait_status(HEALTHY, "Redis Cluster promotes a replica")
-
 
 class SafetySteps(HealthTest):
     def setUp(self):

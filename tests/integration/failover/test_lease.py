@@ -332,10 +332,10 @@ class Lease(Base):
         self.assertEqual(self.lease(self.primary, "_fences"), "0")
 
     def test_turning_it_off(self):
-        self.service("CONFIG", "SET", "primary-lease", "no")
+        self.service.keyway("DETACH")
         for node in self.cluster.nodes:
             self.wait_lease(node, "off")
-        self.service("CONFIG", "SET", "primary-lease", "yes")
+        self.meta.attach(self.cluster)
         self.wait_lease(self.primary, "held")
 
         # Without the service, on a node that has dropped its slots and restarted since.
@@ -348,10 +348,10 @@ class Lease(Base):
         self.assertEqual(glob.glob(os.path.join(self.primary.dir, "*.lease")), [])
 
     def test_a_primary_that_cannot_save_its_lease_outlives_its_replica(self):
-        self.service("CONFIG", "SET", "primary-lease", "no")
+        self.service.keyway("DETACH")
         self.wait_lease(self.primary, "off")
         os.symlink("missing/file", os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id))
-        self.service("CONFIG", "SET", "primary-lease", "yes")
+        self.meta.attach(self.cluster)
         self.wait_log(self.primary, "Cannot write")
         self.replica.kill()
         wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the set")
@@ -373,13 +373,11 @@ class EmptyRestart(Base):
         self.assertWrites(WRITES)
         self.wait_copied(self.primary, WRITES)
 
-    def test_turning_it_off_does_not_release_a_primary_that_restarted_empty(self):
+    def test_a_primary_that_restarted_empty_waits_for_its_frozen_replica(self):
         self.service.kill()
         self.replica.freeze()
         self.primary.restart()
         self.service.start()
-        self.service("CONFIG", "SET", "primary-lease", "no")
-        self.wait_lease(self.cluster.nodes[1], "off")
         self.wait_log(self.service, "Cannot fail over")
         self.assertEqual(self.lease(self.primary), "waiting")
         self.replica.thaw()

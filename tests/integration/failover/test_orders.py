@@ -884,10 +884,14 @@ class ManualChanges(Base):
 
     def test_a_shard_without_orders_follows_gossip(self):
         replica = self.shard[1]
-        self.service("CONFIG", "SET", "failover", "no")
+        for node in self.shard:  # the service leaves such a shard to Redis Cluster
+            node("ACL", "SETUSER", "operator", "on", ">secret", "+@all")
+            node("ACL", "SETUSER", node.user, "-cluster|failover")
         wait_until(lambda: all(self.state(node, "order_term") == "0" for node in self.shard), 30, "the orders to end")
-        replica("CLUSTER", "FAILOVER")
+        with replica.client() as operator:
+            self.assertNoErrors(operator.pipeline([("AUTH", "operator", "secret"), ("CLUSTER", "FAILOVER")]))
         self.assertIs(self.wait_replaced(self.old), replica)
-        self.service("CONFIG", "SET", "failover", "yes")
+        for node in self.shard:
+            node("ACL", "SETUSER", node.user, "+@all")
         wait_until(lambda: all(self.state(node, "order_primary") == replica.id for node in self.shard), 30, "new orders")
         self.wait_settled(replica)

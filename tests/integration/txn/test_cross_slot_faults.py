@@ -387,7 +387,7 @@ class Failovers(FaultTest):
 
 
 class InSyncSet(FaultTest):
-    FAILOVER = "yes"
+    KEYWAY_FAILS_OVER = True
 
     def setUp(self):
         super().setUp()

@@ -28,11 +28,11 @@ run() {
     exec keyway-entrypoint redis-node /etc/keyway/redis.conf --cluster-announce-ip "$POD_IP" --cluster-announce-hostname "$host"
 }
 
-# is_in_sync ID: asks the metadata service whether the replica can be promoted. With `failover no`, it does not know.
+# is_in_sync ID: asks the metadata service whether the replica can be promoted.
 is_in_sync() {
     for other in $meta_hosts; do
         entry=$(meta "$other" --csv KEYWAY NODES | sed 's/"id",/\n/g' | grep "^\"$1\"") || continue
-        echo "$entry" | grep -Eq '"sync","(in-sync|unknown)"'
+        echo "$entry" | grep -q '"sync","in-sync"'
         return
     done
     return 1

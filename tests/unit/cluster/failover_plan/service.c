@@ -912,8 +912,6 @@ static void observe(int a, int b, uint64_t c) {
 
 static void meta_start(int nth) {
     static const struct kw_meta_settings settings = {.secret = (char *)"",
-                                                     .failover = true,
-                                                     .primary_lease = true,
                                                      .election_timeout_ms = 300,
                                                      .down_after_ms = DOWN_AFTER_MS,
                                                      .busy_timeout_ms = BUSY_TIMEOUT_MS,
