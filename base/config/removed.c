@@ -1,4 +1,5 @@
-/* Rejects the directives that no longer exist. Ignoring one would change the behavior without the operator's knowledge. */
+/* Rejects the directives that no longer exist. Ignoring one would change the behavior without the operator's knowledge.
+ */
 #include "base/config/internal.h"
 #include "base/error.h"
 

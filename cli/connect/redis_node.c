@@ -147,6 +147,14 @@ bool kw_cli_require_module(const char *address, const char *info) {
                            KW_MODULE_FIX);
 }
 
+bool kw_cli_require_product(struct kw_cli_product *cluster, const char *address, const char *product) {
+    if (product == NULL || product[0] == '\0') return true;
+    if (cluster->name == NULL) *cluster = (struct kw_cli_product){product, address};
+    if (strcmp(product, cluster->name) == 0) return true;
+    return kw_report_error("Node " KW_PRODUCT_CONFLICT ". Nothing was changed. " KW_PRODUCT_ADVICE ".", address,
+                           product, cluster->address, cluster->name);
+}
+
 void kw_cli_warn_versions(const char *address, const char *info) {
     static char warned[sizeof("Valkey ") + sizeof(((struct kw_node_info *)0)->valkey)];
     char server[sizeof(warned)];
@@ -188,7 +196,6 @@ void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const ch
     for (const char *line = text->data, *end; line != NULL && *line != '\0'; line = end) {
         const char *address = strchrnul(line, ' ');
         address += *address == ' ';
-        address += kw_topo_unusable_host_len(address, text->len - (size_t)(address - text->data));
         end = strchrnul(address, '\n');
         end += *end == '\n';
         bool matches = strncmp(line, id, KW_TOPO_ID_LEN) == 0;
@@ -228,54 +235,21 @@ struct kw_topology *kw_cli_topology_fetch(const struct kw_cli_login *login, cons
     return topology;
 }
 
-/* Replaces the unusable addresses of `view` in `text` with those that `peer` reports. Returns true if none is left. */
-static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_login *login,
-                           const struct kw_topo_view *view, struct kw_str *text) {
-    enum { PEER_TIMEOUT_MS = 2000 };
-    char address[KW_CLI_ADDRESS_SIZE], error[KW_CLI_LINK_ERROR_SIZE];
-    const char *id;
-    struct kw_topology *known = kw_cli_topology_fetch(login, kw_cli_address_format(address, peer->host, peer->port),
-                                                      PEER_TIMEOUT_MS, false, error);
-    bool complete = known != NULL;
-    for (unsigned i = 0; known != NULL && (id = kw_topo_view_unusable_address(view, i)) != NULL; i++) {
-        int index = kw_topology_find_id(known, id);
-        if (index >= 0) kw_cli_cluster_nodes_set_host(text, id, known->nodes[index].host);
-        complete = complete && index >= 0;
-    }
-    kw_topology_unref(known);
-    return complete;
-}
-
-/* Repairs the unusable addresses in a node's output of CLUSTER NODES. Returns false after reporting an error. */
-static bool repair_addresses(const struct kw_cli_redis_node *node, struct kw_str *text) {
-    struct kw_topo_view *view;
-    struct kw_topology *topo = parse_cluster_nodes(text->data, text->len, node->host, &view);
-    bool complete = topo == NULL || kw_topo_view_unusable_address(view, 0) == NULL;
-    for (unsigned i = 0; !complete && i < topo->node_count; i++)
-        complete = copy_addresses(&topo->nodes[i], &node->login, view, text);
-    if (!complete)
-        kw_report_error("Node %s reports unusable addresses because the cluster mixes Valkey and Redis nodes. Pass the "
-                        "address of a Redis node instead.",
-                        node->name);
-    kw_topology_unref(topo);
-    kw_topo_view_free(view);
-    return complete;
-}
-
 struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, struct kw_str *text) {
     if (kw_cli_redis_node_text(node, "CLUSTER NODES") == NULL) return NULL;
     struct kw_str lines = {0};
     kw_str_append(&lines, node->reply->str, node->reply->len);
-    if (lines.len > 0 && !repair_addresses(node, &lines)) {
-        kw_str_deinit(&lines);
-        return NULL;
-    }
     struct kw_topo_view *view = NULL;
     struct kw_topology *topo = NULL;
     int rc = kw_topo_view_parse(&view, lines.data, lines.len, node->host);
     if (rc == 0) topo = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
     int index = topo != NULL ? kw_topology_find_id(topo, kw_topo_view_self_id(view)) : -1;
-    if (index < 0) {
+    if (rc == 0 && kw_topo_view_unusable_address(view, 0) != NULL) {
+        kw_report_error("Valkey node %s lists the Redis node %s under an unusable address. " KW_PRODUCT_ADVICE ".",
+                        node->name, kw_topo_view_unusable_address(view, 0));
+        kw_topology_unref(topo);
+        topo = NULL;
+    } else if (index < 0) {
         kw_report_error("Cannot parse the CLUSTER NODES reply from node %s: %s", node->name,
                         kw_error_text(rc != 0 ? rc : KW_EPROTOCOL));
         kw_topology_unref(topo);

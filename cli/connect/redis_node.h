@@ -68,12 +68,24 @@ void kw_cli_warn_versions(const char *address, const char *info);
 
 /* Returns false, after reporting the error, unless a node's reply to INFO lists a compatible module. */
 bool kw_cli_require_module(const char *address, const char *info);
+
+/* The product of a cluster, and a node that runs it. Both are borrowed, and NULL until the first node is known. */
+struct kw_cli_product {
+    const char *name, *address;
+};
+
+/*
+ * Call it for each node of a cluster. Returns false, after reporting the error, if `product` differs from that of the
+ * first one. It is "Redis" or "Valkey". A node for which it is NULL or "" is skipped.
+ */
+bool kw_cli_require_product(struct kw_cli_product *cluster, const char *address, const char *product);
+
 /* Reports that the peer is a Keyway process instead of a Redis node. Returns KW_EINVALID. */
 int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node);
 
 /*
  * Returns the node's view of its cluster, which the caller owns, or NULL on failure. Appends the CLUSTER NODES
- * output to `text` unless that is NULL. In both, unusable addresses are replaced with those that other nodes report.
+ * output to `text` unless that is NULL. An unusable address is a failure.
  */
 struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, struct kw_str *text);
 /* Does the same on a connection of its own, after kw_cli_redis_node_check. */

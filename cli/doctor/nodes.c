@@ -196,6 +196,18 @@ static const char *product_of(const struct kw_node_info *server) {
     return server->valkey[0] != '\0' ? "valkey" : "redis";
 }
 
+/* Valkey lists a Redis 8 node that way, so that node may be missing from the pool. */
+static bool lists_unusable_address(struct kw_cli_pool_node *node) {
+    struct kw_topo_view *view = NULL;
+    redisReply *reply = kw_cli_pool_node_command(node, "CLUSTER NODES");
+    const char *text = kw_redis_string(reply);
+    bool is_parsed = kw_topo_view_parse(&view, text, strlen(text), node->topo->host) == 0;
+    bool lists = is_parsed && kw_topo_view_unusable_address(view, 0) != NULL;
+    kw_topo_view_free(view);
+    freeReplyObject(reply);
+    return lists;
+}
+
 /* Compares the server of one node with those of all others. `servers` has the parsed INFO of each node. */
 static void check_version(struct kw_cli_doctor *doctor, unsigned node, const struct kw_node_info *servers) {
     const struct kw_node_info *server = &servers[node], *unreadable = NULL;
@@ -204,13 +216,15 @@ static void check_version(struct kw_cli_doctor *doctor, unsigned node, const str
     if (version_of(server)[0] == '\0') return;
     for (const struct kw_node_info *other = servers; other < servers + doctor->pool->count; other++) {
         if (version_of(other)[0] == '\0') continue;
-        if (valkey != (other->valkey[0] != '\0'))
+        if (kw_node_info_products_differ(server, other)) {
             mixed = true;
-        else if (strverscmp(version_of(other), version_of(server)) > 0)
-            older = true;
+            continue;
+        }
+        older |= strverscmp(version_of(other), version_of(server)) > 0;
         if (!kw_node_info_reads_dumps(server, other)) unreadable = other;
     }
-    if (mixed && valkey) kw_cli_doctor_add_node(doctor, KW_FAULT_MIXED_PRODUCTS, node, version, NULL);
+    if (valkey && (mixed || lists_unusable_address(&doctor->pool->nodes[node])))
+        kw_cli_doctor_add_node(doctor, KW_FAULT_MIXED_PRODUCTS, node, version, NULL);
     if (!kw_release_is_tested(server)) kw_cli_doctor_add_node(doctor, KW_FAULT_UNTESTED_SERVER, node, version, NULL);
     if (older) kw_cli_doctor_add_node(doctor, KW_FAULT_SERVER_VERSION, node, version, NULL);
     if (unreadable == NULL) return;

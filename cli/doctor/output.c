@@ -7,6 +7,7 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/nodes/releases.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
@@ -80,8 +81,8 @@ static const struct fault_texts {
          "Cross-slot writes need the metadata service, and the module on every node. " KW_MODULE_FIX},
     [KW_FAULT_MIXED_PRODUCTS] =
         {"mixed-servers", "runs Valkey in a cluster with Redis nodes", "run Valkey in a cluster with Redis nodes",
-         "Valkey reports unusable addresses for Redis 8 nodes, so Keyway must find them through "
-         "a Redis node. Run the same product on all nodes."},
+         "No keys migrate, and a replica that differs from its primary is not promoted. Restart the node that has "
+         "changed with its previous server, or remove it. " KW_PRODUCT_ADVICE "."},
     [KW_FAULT_DUMP_FORMAT] = {"dump-format", "cannot read the DUMP format of another node",
                               "cannot read the DUMP format of other nodes",
                               "Slot migrations, full synchronizations and commands that copy values fail in that "

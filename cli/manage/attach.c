@@ -17,6 +17,7 @@
 #include "cli/manage/access_check.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/family_learning/learner.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/topology.h"
 
@@ -42,19 +43,22 @@ static int check_cluster_state(struct kw_cli_redis_node *node) {
 }
 
 /*
- * Returns false after reporting a node that lacks the module. Warns of each node that this host cannot reach, or that
- * runs an unexpected version.
+ * Returns false after reporting a node that lacks the module or runs another product. Warns of each node that this host
+ * cannot reach, or that runs an unexpected version.
  */
 static bool inspect_nodes(const struct kw_topology *topo, const struct kw_cli_login *login) {
-    bool has_module = true;
-    for (unsigned i = 0; i < topo->node_count && has_module; i++) {
+    struct kw_cli_product product = {0};
+    bool is_accepted = true;
+    for (unsigned i = 0; i < topo->node_count && is_accepted; i++) {
         const struct kw_topo_node *node = &topo->nodes[i];
         char error[256];
         redisContext *link = kw_cli_link_open(login, node->host, node->port, REACH_MS, error, sizeof(error));
         bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
         redisReply *info = good ? kw_cli_link_command(link, "INFO") : NULL;
         kw_cli_warn_versions(node->addr, kw_redis_string(info));
-        if (kw_redis_string(info)[0] != '\0') has_module = kw_cli_require_module(node->addr, kw_redis_string(info));
+        if (kw_redis_string(info)[0] != '\0')
+            is_accepted = kw_cli_require_module(node->addr, kw_redis_string(info)) &&
+                          kw_cli_require_product(&product, node->addr, kw_node_info_product_in(kw_redis_string(info)));
         freeReplyObject(info);
         redisFree(link);
         if (good) continue;
@@ -64,7 +68,7 @@ static bool inspect_nodes(const struct kw_topology *topo, const struct kw_cli_lo
                                         : "replica",
                         error);
     }
-    return has_module;
+    return is_accepted;
 }
 
 /*

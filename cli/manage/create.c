@@ -18,6 +18,7 @@
 #include "cli/lib/report.h"
 #include "cli/manage/access_check.h"
 #include "cli/manage/node.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/slot.h"
 
 enum { TIMEOUT_S = 60, MEET_RETRY_MS = 2000 };
@@ -197,18 +198,20 @@ static bool wait_until_serving(const struct creation *create) {
     return true;
 }
 
-static bool members_have_module(const struct creation *create) {
-    bool found = true;
-    for (unsigned i = 0; i < create->count && found; i++) {
-        const char *info = kw_cli_redis_node_text(&create->members[i].at, "INFO modules");
-        found = info != NULL && kw_cli_require_module(create->members[i].at.name, info);
+static bool check_servers(const struct creation *create) {
+    struct kw_cli_product product = {0};
+    for (unsigned i = 0; i < create->count; i++) {
+        struct kw_cli_redis_node *node = &create->members[i].at;
+        const char *info = kw_cli_redis_node_text(node, "INFO server modules");
+        if (info == NULL || !kw_cli_require_module(node->name, info)) return false;
+        if (!kw_cli_require_product(&product, node->name, kw_node_info_product_in(info))) return false;
     }
-    return found;
+    return true;
 }
 
 static int create_cluster(const struct kw_cli_context *cli, const struct kw_cli_node_list *nodes,
                           struct creation *create) {
-    if (!open_members(create, nodes, KW_CLI_NODE_ANSWER_MS) || !members_have_module(create)) return KW_EXIT_FAILED;
+    if (!open_members(create, nodes, KW_CLI_NODE_ANSWER_MS) || !check_servers(create)) return KW_EXIT_FAILED;
     if (!kw_cli_access_check(cli->meta, "create", nodes->seeds, nodes->count)) return KW_EXIT_FAILED;
     if (!kw_cli_change("create a cluster with %u shard%s and attach it", create->count, KW_CLI_PLURAL(create->count)))
         return KW_EXIT_OK;

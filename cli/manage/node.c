@@ -27,6 +27,7 @@
 #include "cli/lib/report.h"
 #include "cli/manage/access_check.h"
 #include "cli/manage/node_config.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
 
 enum { LOG_PROGRESS_MS = 5000, REBUILD_POLL_MS = 100, MEGABYTE = 1024 * 1024 };
@@ -62,21 +63,23 @@ static const char *primary_address(const struct addition *add) {
 
 /* ---- Checks before adding */
 
-/* Returns the major and minor version as one number, such as 7000 for "7.0.15", or 0 if the field is missing. */
-static long long version_of(const char *info, const char *field) {
-    char text[32], *end;
-    long major = strtol(kw_redis_info_text(info, field, text, sizeof(text)), &end, 10);
-    return major * 1000LL + (*end == '.' ? strtol(end + 1, NULL, 10) : 0);
+/* A replica must not be older than its primary. */
+static bool version_check(const struct addition *add, const char *info, const char *primary_info) {
+    struct kw_node_info node, primary;
+    (void)kw_node_info_parse(&node, info, strlen(info));
+    (void)kw_node_info_parse(&primary, primary_info, strlen(primary_info));
+    if (kw_node_info_release(&node) >= kw_node_info_release(&primary)) return true;
+    return kw_report_error("Node %s runs an older server version than the primary (see %s in INFO), so it may be "
+                           "unable to replicate. Install the same version or a newer one.",
+                           add->node.name, node.valkey[0] ? "valkey_version" : "redis_version");
 }
 
-/* A replica must not be older than its primary. Valkey reports both its own version and a compatible Redis version. */
-static bool version_check(const struct addition *add, const char *info, const char *primary_info) {
-    static const char *const fields[] = {"redis_version", "valkey_version"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
-        if (version_of(info, fields[i]) >= version_of(primary_info, fields[i])) continue;
-        return kw_report_error("Node %s runs an older server version than the primary (see %s in INFO), so it may be "
-                               "unable to replicate. Install the same version or a newer one.",
-                               add->node.name, fields[i]);
+bool kw_cli_node_check_product(const struct kw_cli_cluster *cluster, const char *address, const char *name) {
+    KW_REDIS_FOREACH (member, cluster->nodes) {
+        /* Only the nodes that serve slots count, so that a node that differs can be replaced. */
+        struct kw_cli_product product = {kw_redis_map_string(member, "server"), kw_redis_map_string(member, "address")};
+        if (product.name[0] == '\0' || kw_redis_map_int(member, "slots", 0) == 0) continue;
+        if (!kw_cli_require_product(&product, address, name)) return false;
     }
     return true;
 }
@@ -181,7 +184,8 @@ static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) 
     kw_topology_unref(view);
     if (!good || add->has_role) return good;
     const char *info = kw_cli_redis_node_text(&add->node, "INFO");
-    if (info == NULL) return false;
+    if (info == NULL || !kw_cli_node_check_product(&add->cluster, add->node.name, kw_node_info_product_in(info)))
+        return false;
     kw_cli_warn_versions(add->node.name, info);
     /* A new shard has keys before it has slots, while the first ones are migrating. */
     bool is_member = kw_cli_cluster_by_id(&add->cluster, add->id) != NULL;

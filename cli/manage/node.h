@@ -1,6 +1,7 @@
 /* The actions of `keyway-cli node`. Each reports its own errors and returns an enum kw_exit. Main thread. */
 #pragma once
 
+#include "cli/connect/attached_cluster.h"
 #include "cli/connect/credentials.h"
 #include "cli/connect/meta_link.h"
 
@@ -21,6 +22,9 @@ struct kw_cli_node_options {
 
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options);
 int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options);
+
+/* Returns false, after reporting the error, if a primary runs another product than `name`, that of a new node. */
+bool kw_cli_node_check_product(const struct kw_cli_cluster *cluster, const char *address, const char *name);
 
 /* Sleeps before the next poll. After the deadline, reports a timeout waiting for `what` and returns false. */
 bool kw_cli_node_wait(uint64_t deadline_ms, const char *address, const char *what);

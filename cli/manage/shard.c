@@ -63,6 +63,17 @@ static bool read_info(const char *address, const struct kw_cli_login *login, str
     return responded;
 }
 
+/* Checks all nodes of the new shard before the first one joins. Returns false after reporting an error. */
+static bool check_products(struct kw_cli_context *cli) {
+    for (unsigned i = 0; i <= request.replica_count; i++) {
+        const char *address = i == 0 ? cli->args[0] : request.replicas[i - 1];
+        struct kw_node_info info;
+        if (!read_info(address, &cli->login, &info)) return false;
+        if (!kw_cli_node_check_product(&cli->cluster, address, kw_node_info_product(&info))) return false;
+    }
+    return true;
+}
+
 /* Checks that the new primary can receive keys from every shard. Returns false after reporting an error. */
 static bool check_dump_formats(struct kw_cli_context *cli) {
     struct kw_node_info added, existing;
@@ -103,6 +114,7 @@ static const char *choose_primary(const struct kw_cli_context *cli) {
 
 static int add(struct kw_cli_context *cli) {
     if (!kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command)) return KW_EXIT_FAILED;
+    if (!check_products(cli)) return KW_EXIT_FAILED;
     struct kw_cli_node_options options = {
         .login = cli->login, .command = cli->command, .address = choose_primary(cli), .timeout_s = TIMEOUT_S};
     if (!request.empty && !check_dump_formats(cli)) return KW_EXIT_FAILED;

@@ -70,6 +70,9 @@ void kw_discovery_start(struct kw_discovery *d);
 /* Starts a round now, or 50 ms after the last one started. Calls are coalesced. Use this after MOVED or a lost link. */
 void kw_discovery_refresh_soon(struct kw_discovery *d);
 
+/* Returns true if a node's last view had an unusable address, as Valkey reports for a Redis 8 node. */
+bool kw_discovery_has_unusable_address(const struct kw_discovery *d);
+
 /* Has a later round poll the slot's owner. Use this when it has redirected or rejected a request. */
 void kw_discovery_prefer_owner(struct kw_discovery *d, unsigned slot);
 

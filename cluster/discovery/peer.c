@@ -119,12 +119,10 @@ static bool handle_nodes_reply(struct kw_disc_peer *peer, const redisReply *repl
     bool was_mixed = peer->mixed;
     peer->mixed = kw_topo_view_unusable_address(view, 0) != NULL;
     if (peer->mixed && !was_mixed) {
-        kw_log(
-            KW_LOG_WARNING,
-            "Node %s:%u reports unusable addresses because the cluster mixes Valkey and Redis nodes. The Redis nodes "
-            "can only be found through another Redis node. Include one in 'cluster-nodes', or run one product on all "
-            "nodes.",
-            peer->host, peer->port);
+        kw_log(KW_LOG_WARNING,
+               "Node %s:%u reports unusable addresses because the cluster mixes Valkey and Redis nodes, which is "
+               "unsupported. The Redis nodes may be unreachable. Remove the nodes that run the other product.",
+               peer->host, peer->port);
     }
     recovered(peer);
     return set_view(peer, view);
@@ -344,4 +342,11 @@ void kw_disc_peer_close(struct kw_disc_peer *peer) {
     KW_ASSERT(!peer->closing);
     peer->closing = true;
     kw_control_link_close(peer->link, on_link_closed, peer);
+}
+
+bool kw_discovery_has_unusable_address(const struct kw_discovery *d) {
+    for (unsigned i = 0; i < d->peer_count; i++) {
+        if (d->peers[i]->view && d->peers[i]->mixed) return true;
+    }
+    return false;
 }

@@ -63,6 +63,8 @@ static bool is_behind(const struct kw_sync_watch *watch, const struct kw_sync_in
 
 static enum kw_sync next_sync(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
     if (input->replica && input->replica->diverged) return KW_SYNC_OUT;
+    /* Its promotion would mix the primaries, and a migration from Redis to Valkey can lose keys. */
+    if (input->replica && kw_node_info_products_differ(input->replica, input->primary)) return KW_SYNC_OUT;
     bool caught_up = watch->reached_ms >= watch->since_ms && input->now_ms - watch->reached_ms < CAUGHT_UP_MS;
     /* After a full sync, the append-only file has the earlier data until it is rewritten. */
     bool has_saved = input->replica && !input->replica->aof_rewriting && !input->replica->aof_stale;

@@ -161,6 +161,22 @@ const char *kw_node_info_failed_step(const struct kw_node_info *info, unsigned n
     return NULL;
 }
 
+const char *kw_node_info_product(const struct kw_node_info *info) {
+    if (info->valkey[0]) return "Valkey";
+    return info->redis[0] ? "Redis" : NULL;
+}
+
+const char *kw_node_info_product_in(const char *text) {
+    struct kw_node_info info;
+    (void)kw_node_info_parse(&info, text, strlen(text));
+    return kw_node_info_product(&info);
+}
+
+bool kw_node_info_products_differ(const struct kw_node_info *one, const struct kw_node_info *other) {
+    const char *product = kw_node_info_product(one), *other_product = kw_node_info_product(other);
+    return product && other_product && strcmp(product, other_product) != 0;
+}
+
 long kw_node_info_release(const struct kw_node_info *info) {
     char *end;
     long release = 100L * (uint16_t)strtol(info->valkey[0] ? info->valkey : info->redis, &end, 10);

@@ -129,6 +129,19 @@ static inline bool kw_node_info_has_failed(const struct kw_node_info *info, enum
 /* Describes the node's nth failed safety step, as static text that follows its name. Returns NULL after the last. */
 const char *kw_node_info_failed_step(const struct kw_node_info *info, unsigned nth);
 
+/* Returns "Redis" or "Valkey", or NULL if the node has not reported its version. */
+const char *kw_node_info_product(const struct kw_node_info *info);
+/* Does the same for the NUL-terminated reply to INFO. */
+const char *kw_node_info_product_in(const char *text);
+/* Returns true if one node is known to run Redis, and the other Valkey. No cluster may mix them. */
+bool kw_node_info_products_differ(const struct kw_node_info *one, const struct kw_node_info *other);
+
+/* The format that describes two such nodes, from the address and the product of each. */
+#define KW_PRODUCT_CONFLICT "%s runs %s, but %s runs %s"
+/* The rule and the alternative, as two sentences without the final period. */
+#define KW_PRODUCT_ADVICE                                                                                              \
+    "A cluster cannot mix Redis and Valkey. To switch, create a new cluster and run `keyway-cli import`"
+
 /* Returns the server's version as major * 100 + minor, or 0. A replica can reject the writes of a newer release. */
 long kw_node_info_release(const struct kw_node_info *info);
 

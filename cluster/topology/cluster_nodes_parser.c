@@ -47,7 +47,11 @@ static bool starts_with_port(struct kw_arg text) {
     return end > 1 && end < text.len && text.data[end] == '@';
 }
 
-size_t kw_topo_unusable_host_len(const char *text, size_t len) {
+/*
+ * Returns the length of the unusable host at the start of `text`, or 0 if the address there is usable. Such a host is
+ * 40 hexadecimal digits followed by arbitrary bytes, which can include spaces and newlines. It must never be logged.
+ */
+static size_t unusable_host_len(const char *text, size_t len) {
     enum { DIGITS = 40 };
     bool is_name = true, has_domain = false;
     for (size_t i = 0; i < len; i++) {
@@ -151,7 +155,7 @@ static bool parse_slots(struct kw_topo_view *view, struct kw_arg rest, unsigned 
 static int parse_line(struct kw_topo_view *view, struct kw_arg *text, bool *seen_self) {
     struct kw_topo_view_node *node = &view->nodes[view->node_count];
     struct kw_arg id = kw_arg_cut(text, ' ');
-    size_t unusable_len = kw_topo_unusable_host_len(text->data, text->len);
+    size_t unusable_len = unusable_host_len(text->data, text->len);
     if (unusable_len) *text = (struct kw_arg){text->data + unusable_len, text->len - unusable_len};
     struct kw_arg line = kw_arg_cut(text, '\n');
     if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;

@@ -153,11 +153,6 @@ bool kw_topo_view_self_serves(const struct kw_topo_view *view, unsigned slot);
  * The ID is borrowed from the view.
  */
 const char *kw_topo_view_unusable_address(const struct kw_topo_view *view, unsigned nth);
-/*
- * Returns the length of the unusable host at the start of `text`, or 0 if the address there is usable. Such a host is
- * 40 hexadecimal digits followed by arbitrary bytes, which can include spaces and newlines. It must never be logged.
- */
-size_t kw_topo_unusable_host_len(const char *text, size_t len);
 /* Returns true if two views are equal. Ping and pong times are not part of a view. */
 bool kw_topo_view_equal(const struct kw_topo_view *a, const struct kw_topo_view *b);
 

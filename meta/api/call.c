@@ -200,14 +200,20 @@ void kw_api_call_rerunning(struct kw_api_call *call) {
     run_write(save_call(call));
 }
 
+void kw_api_rerun(struct kw_api_pending *pending) {
+    if (!pending->session || !pending->api->raft_node) {
+        kw_api_on_submitted(pending, KW_ENOTLEADER, NULL);
+    } else {
+        run_write(pending);
+    }
+}
+
 static void rerun_on_conflict(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code || result->code != KW_ECONFLICT || !pending->session) {
         kw_api_on_submitted(pending, code, result);
-    } else if (!pending->api->raft_node) {
-        kw_api_on_submitted(pending, KW_ENOTLEADER, NULL);
     } else {
-        run_write(pending);
+        kw_api_rerun(pending);
     }
 }
 

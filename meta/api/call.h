@@ -300,6 +300,8 @@ struct kw_api_pending *kw_api_defer(struct kw_api_call *call);
 struct kw_api_pending *kw_api_defer_with(struct kw_api_call *call, void *data, void (*free_data)(void *data));
 /* Submits the record. `on_result` builds the reply once it is applied. See docs/reference/errors.md for errors. */
 void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_result_fn *on_result);
+/* Runs the handler of a deferred KW_API_RERUN command again. It finds its earlier state in call->reserved. */
+void kw_api_rerun(struct kw_api_pending *pending);
 /* Submits a record for a pending reply. `done` runs exactly once with `pending`, possibly before this returns. */
 void kw_api_submit_for(struct kw_api_pending *pending, const struct kw_record *record, kw_raft_node_done *done);
 /* The default `done` callback: completes the reply with the error, or through pending->on_result. */

@@ -210,8 +210,7 @@ long long kw_failover_pause_left_ms(const struct kw_meta_state *state) {
 }
 
 void kw_failover_evaluate(struct kw_failover *failover) {
-    if (!failover->is_leader || !failover->prober || failover->busy || failover->op_unsupported)
-        return;
+    if (!failover->is_leader || !failover->prober || failover->busy || failover->op_unsupported) return;
     /* The indexes would not match. kw_failover_update() is about to load the new map, and then evaluates again. */
     if (failover->map != kw_meta_state_map(kw_failover_state(failover))) return;
     struct kw_failover_next next;

@@ -138,6 +138,9 @@ const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, con
  */
 bool kw_failover_lacks_module(const struct kw_failover *failover, const char *id);
 
+/* Returns true if some running nodes are Redis and others Valkey. Then describes two of them, unless `out` is NULL. */
+bool kw_failover_mixes_products(const struct kw_failover *failover, struct kw_str *out);
+
 /* Refreshes that view, unless a refresh is already pending. */
 void kw_failover_query(struct kw_failover *failover, const char *id);
 /* Returns true if the node has reached this position in that view. Otherwise, refreshes the view. */

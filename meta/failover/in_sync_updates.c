@@ -77,8 +77,8 @@ static bool is_bypassed(const struct kw_failover *failover, const struct shards 
         return kw_node_info_is_replica(&own->info) && !own->info.order.term;
     for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
         const struct kw_probe *probe = informed_probe(failover, i);
-        if (probe && !failover->map->nodes[i].replaced && kw_node_info_runs_lease(&probe->info) && probe->info.lease == KW_LEASE_OFF &&
-            !probe->info.loading && !kw_node_info_is_replica(&probe->info))
+        if (probe && !failover->map->nodes[i].replaced && kw_node_info_runs_lease(&probe->info) &&
+            probe->info.lease == KW_LEASE_OFF && !probe->info.loading && !kw_node_info_is_replica(&probe->info))
             return true;
     }
     return false;

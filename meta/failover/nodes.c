@@ -43,6 +43,23 @@ bool kw_failover_lacks_module(const struct kw_failover *failover, const char *id
     return probe && probe->info_ms && !probe->info.has_module;
 }
 
+bool kw_failover_mixes_products(const struct kw_failover *failover, struct kw_str *out) {
+    const struct kw_probe *first = NULL;
+    for (unsigned i = 0; failover && i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe(failover, failover->map->nodes[i].id);
+        if (!probe || !probe->info_ms || probe->health == KW_HEALTH_GONE) continue;
+        if (!first) first = probe;
+        if (!kw_node_info_products_differ(&probe->info, &first->info)) continue;
+        const struct kw_map_node *other = &failover->map->nodes[kw_map_find(failover->map, first->id)];
+        if (out)
+            kw_str_printf(out, KW_PRODUCT_CONFLICT, kw_failover_node_name(&failover->map->nodes[i]),
+                          kw_node_info_product(&probe->info), kw_failover_node_name(other),
+                          kw_node_info_product(&first->info));
+        return true;
+    }
+    return false;
+}
+
 void kw_failover_query(struct kw_failover *failover, const char *id) {
     const struct kw_probe *probe = kw_failover_probe(failover, id);
     if (probe && !probe->queried_ms) kw_prober_query(failover->prober, id);

@@ -27,6 +27,8 @@ uint64_t kw_mover_pause_limit_ms(const struct kw_family_mover *mover) {
 
 static bool check_nodes(struct kw_family_mover *mover, const struct kw_map *map) {
     const struct kw_probe *first = NULL;
+    if (kw_failover_mixes_products(mover->round.failover, NULL))
+        return kw_mover_reject(mover, KW_FAMILY_BUSY, "the cluster mixes Redis and Valkey. Run `keyway-cli status`");
     for (const struct kw_map_node *node = map->nodes; node && node < map->nodes + map->node_count; node++) {
         const struct kw_probe *probe = kw_failover_probe(mover->round.failover, node->id);
         bool is_up = probe && probe->health == KW_HEALTH_UP && probe->info_ms, is_protected = node->primary;

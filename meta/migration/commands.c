@@ -69,7 +69,9 @@ static struct kw_rebalance_shard *find_shard(struct kw_api_call *call, struct pl
 
 /* A migration relies on the service's failover, so it needs those commands too. Appends the obstacle to `why`. */
 static bool is_denied(const struct kw_api *api, struct kw_str *why) {
-    if (!kw_failover_find_obstacle(api->failover, NULL, KW_CAN_FAIL_OVER | KW_CAN_MIGRATE, why)) return false;
+    if (!kw_failover_mixes_products(api->failover, why) &&
+        !kw_failover_find_obstacle(api->failover, NULL, KW_CAN_FAIL_OVER | KW_CAN_MIGRATE, why))
+        return false;
     kw_str_append_text(why, ", so slot migration is disabled. Run `keyway-cli status` for the fix");
     return true;
 }

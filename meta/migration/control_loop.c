@@ -340,6 +340,15 @@ static void plan_affinity(struct kw_migration *mig) {
     kw_migration_op_deinit(&op);
 }
 
+/*
+ * A Valkey target can take a slot from a Redis source before all of its keys have arrived. If a primary restarts as the
+ * other product, even an open window therefore waits.
+ */
+static bool has_mixed_peers(const struct kw_migration *mig) {
+    const struct kw_probe *source = kw_migration_probe(mig, &mig->from), *target = kw_migration_probe(mig, &mig->to);
+    return source && target && kw_node_info_products_differ(&source->info, &target->info);
+}
+
 static void evaluate(uv_timer_t *timer) {
     struct kw_migration *mig = timer->data;
     mig->sending.awaits_target = false;
@@ -373,6 +382,9 @@ static void evaluate(uv_timer_t *timer) {
     if (!world.hold && op->step == KW_MIGRATION_READY &&
         (has_hung_replica(mig, &mig->from) || has_hung_replica(mig, &mig->to)))
         world.hold = KW_MIGRATION_REPLICA_REASON;
+    if (runs && kw_failover_mixes_products(mig->options.failover, NULL))
+        world.hold = "the cluster mixes Redis and Valkey. Run `keyway-cli status` for the fix";
+    if (op->step != KW_MIGRATION_READY && has_mixed_peers(mig)) world.source_up = world.target_up = false;
     kw_migration_plan(&next, &world);
     kw_migrator_admit(mig, &next);
     await_authority(mig, &next);

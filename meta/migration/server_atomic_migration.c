@@ -281,15 +281,12 @@ static void repair_libraries(struct kw_migration *mig) {
 /* The replicas count too, because the job's own commands are replicated. */
 const struct kw_probe *kw_atomic_find_unsupported(struct kw_failover *failover, const struct kw_map *map,
                                                   const char *from, const char *to) {
-    const struct kw_probe *first = NULL;
     int source = kw_map_find(map, from), target = kw_map_find(map, to);
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe(failover, map->nodes[i].id);
         int primary = map->nodes[i].primary_index;
         if ((primary != source && primary != target) || !probe || !probe->info_ms) continue;
-        if (!first) first = probe;
-        bool same_product = (probe->info.valkey[0] != '\0') == (first->info.valkey[0] != '\0');
-        if (!same_product || !kw_release_migrates_atomically(&probe->info)) return probe;
+        if (!kw_release_migrates_atomically(&probe->info)) return probe;
     }
     return NULL;
 }

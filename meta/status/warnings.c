@@ -18,6 +18,7 @@
 #include "meta/migration/migrator.h"
 #include "meta/status/failover_readiness.h"
 #include "meta/status/status.h"
+#include "meta/topology/observer.h"
 
 enum { LISTED_MAX = 4 }; /* nodes listed per message; the rest are counted */
 
@@ -79,8 +80,9 @@ static const struct fault_text {
     [NO_MODULE] = {"has not loaded the Keyway module", "have not loaded the Keyway module",
                    "Such a replica is not promoted, and such a primary ignores locks and fails cross-slot "
                    "writes. " KW_MODULE_FIX},
-    [OTHER_MODULE] = {"has another version of the Keyway module", "have other versions of the Keyway module",
-                      "Failover works, but such a primary fails cross-slot writes and receives no slots. " KW_MODULE_FIX},
+    [OTHER_MODULE] =
+        {"has another version of the Keyway module", "have other versions of the Keyway module",
+         "Failover works, but such a primary fails cross-slot writes and receives no slots. " KW_MODULE_FIX},
 };
 
 struct finding {
@@ -131,7 +133,8 @@ static void check_replica(struct findings *all, unsigned node, const struct kw_p
 static void check_module(struct findings *all, unsigned node) {
     const char *id = all->map->nodes[node].id;
     if (!kw_failover_lacks_module(all->api->failover, id)) return;
-    add(all, kw_node_info_runs_lease(&kw_failover_probe(all->api->failover, id)->info) ? OTHER_MODULE : NO_MODULE, node);
+    add(all, kw_node_info_runs_lease(&kw_failover_probe(all->api->failover, id)->info) ? OTHER_MODULE : NO_MODULE,
+        node);
 }
 
 static void check_shard(struct findings *all, unsigned shard) {
@@ -245,6 +248,22 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
     }
 }
 
+static void warn_mixed_products(struct kw_api_list *list, const struct kw_api *api) {
+    struct kw_str nodes = {0};
+    if (kw_failover_mixes_products(api->failover, &nodes)) {
+        kw_api_list_printf(list,
+                           "%s. No keys migrate, and a replica that differs from its primary is not promoted. Restart "
+                           "the node that has changed with its previous server, or remove it. " KW_PRODUCT_ADVICE ".",
+                           nodes.data);
+    } else if (kw_observer_misses_nodes(api->observer)) {
+        kw_api_list_printf(
+            list,
+            "A Redis node has joined this Valkey cluster, which lists it under an unusable address. "
+            "Keyway cannot reach it. Stop it, and run `CLUSTER FORGET` on the other nodes. " KW_PRODUCT_ADVICE ".");
+    }
+    kw_str_deinit(&nodes);
+}
+
 void kw_api_node_problems(const struct kw_api *api, enum kw_node_problem first, enum kw_node_problem last,
                           struct kw_api_list *list) {
     for (enum kw_node_problem kind = first; kind <= last; kind++) {
@@ -276,6 +295,7 @@ struct kw_api_list kw_api_warnings(const struct kw_api *api) {
     if (kw_api_culprit(api)[0]) kw_api_list_printf(&list, "%s", kw_api_culprit(api));
     warn_failover_paused(&list, api);
     warn_operations(&list, api);
+    warn_mixed_products(&list, api);
     kw_api_disabled_features(api, &list);
     kw_api_node_problems(api, 0, KW_PROBLEM_LEASE - 1, &list);
     for (enum fault fault = 0; fault < FAULT_COUNT; fault++) warn_fault(&list, &all, fault);

@@ -7,11 +7,13 @@
 #include "base/error.h"
 #include "cluster/family_learning/learner.h"
 #include "cluster/migration/operation_record.h"
+#include "cluster/nodes/node_info.h"
 #include "meta/api/call.h"
 #include "meta/failover/failover.h"
 #include "meta/families/commands.h"
 #include "meta/maintenance/maintenance.h"
 #include "meta/state/operations.h"
+#include "meta/topology/product_check.h"
 
 static struct kw_map *parse_cluster_nodes(struct kw_api_call *call, const struct kw_arg *text) {
     struct kw_topo_view *view;
@@ -25,8 +27,9 @@ static struct kw_map *parse_cluster_nodes(struct kw_api_call *call, const struct
     struct kw_topology *topology = kw_topology_merge(views, 1, NULL);
     struct kw_map *map = NULL;
     if (kw_topo_view_unusable_address(view, 0)) {
-        kw_str_resp_error(call->out, "ERR the CLUSTER NODES output has unusable addresses because the cluster mixes "
-                                     "Valkey and Redis nodes. Use the output of a Redis node");
+        kw_str_resp_error(
+            call->out,
+            "ERR Valkey lists a Redis node under an unusable address, so nothing was attached. " KW_PRODUCT_ADVICE);
     } else if (!topology || topology->owned_slots == 0) {
         kw_str_resp_error(call->out, "ERR the cluster has no assigned slots. Create the cluster before you attach it");
     } else {
@@ -125,7 +128,19 @@ static void release_cluster(struct kw_api_call *call, const struct kw_map *fresh
     kw_maintenance_release(kw_failover_maintenance(call->api->failover), !fresh, on_released, pending);
 }
 
-/* ATTACH text [REPLACE] */
+static void on_products_checked(void *ctx, const char *conflict) {
+    static char has_passed;
+    struct kw_api_pending *pending = ctx;
+    if (conflict) {
+        kw_str_resp_error(&pending->reply, "ERR %s, so nothing was attached. " KW_PRODUCT_ADVICE, conflict);
+        kw_api_pending_done(pending);
+        return;
+    }
+    pending->data = &has_passed;
+    kw_api_rerun(pending);
+}
+
+/* ATTACH text [REPLACE]. It runs again once the nodes have been checked. */
 static void handle_attach(struct kw_api_call *call) {
     bool replace;
     if (!kw_api_parse_flag(call, 1, "replace", &replace) || !kw_api_require_leader(call)) return;
@@ -135,6 +150,9 @@ static void handle_attach(struct kw_api_call *call) {
     bool other = current->node_count > 0 && !kw_map_shares_a_node(current, fresh);
     if (other && !replace) {
         kw_str_resp_error(call->out, "ERR another cluster is attached. Run KEYWAY DETACH first, or add REPLACE");
+    } else if (call->api->failover && !call->reserved->data) {
+        kw_product_check_start(call->api->loop, kw_failover_auth(call->api->failover), fresh, on_products_checked,
+                               kw_api_defer(call));
     } else if (other) {
         release_cluster(call, fresh, false);
     } else {

@@ -293,6 +293,10 @@ const struct kw_topology *kw_observer_topology(const struct kw_observer *observe
     return observer->seen;
 }
 
+bool kw_observer_misses_nodes(const struct kw_observer *observer) {
+    return observer && observer->discovery && kw_discovery_has_unusable_address(observer->discovery);
+}
+
 void kw_observer_refresh(struct kw_observer *observer) {
     if (observer && observer->discovery) kw_discovery_refresh_soon(observer->discovery);
 }

@@ -1,7 +1,7 @@
 /*
- * Records topology changes that Keyway did not make, such as an election in a shard that it leaves to Redis Cluster. While this node is the
- * leader and a cluster is attached, it polls the Redis nodes for their roles and slots (cluster/discovery/discovery.h)
- * and submits each change as a new map. Otherwise it has no connections.
+ * Records topology changes that Keyway did not make, such as an election in a shard that it leaves to Redis Cluster.
+ * While this node is the leader and a cluster is attached, it polls the Redis nodes for their roles and slots
+ * (cluster/discovery/discovery.h) and submits each change as a new map. Otherwise it has no connections.
  *
  * A topology is ignored if it has no reachable node, has no slots, belongs to another cluster or has an older epoch.
  * It changes no role in a shard that has a term (kw_map_keep_decisions()). Loop thread only.
@@ -29,6 +29,9 @@ void kw_observer_reload_auth(struct kw_observer *observer);
 
 /* Returns what the nodes report, including the claims that are not recorded, or NULL. Valid for this loop iteration. */
 const struct kw_topology *kw_observer_topology(const struct kw_observer *observer);
+
+/* Returns true if a node lists another one under an unusable address. `observer` may be NULL. */
+bool kw_observer_misses_nodes(const struct kw_observer *observer);
 
 /* Polls the nodes again soon, for a client that waits for a change. `observer` may be NULL. */
 void kw_observer_refresh(struct kw_observer *observer);

@@ -1,9 +1,11 @@
-"""Clusters whose shards run different servers, as during a rolling upgrade."""
+"""Clusters whose shards run different versions, as during a rolling upgrade. Redis and Valkey must not be mixed."""
 
 import unittest
 
+import pytest
+
 import meta_harness
-from cli_harness import FAILED, CliTest
+from cli_harness import DEGRADED, FAILED, CliTest
 from harness import Cluster, Proxy, ReplyError, Server, newer_server, redis_server, server_release, slot_of, wait_until
 
 FORMATS_DIFFER = "DUMP formats differ"
@@ -133,40 +135,112 @@ class RollingUpgrade(MixedTest):
 
 
 class RedisAndValkey(MixedTest):
-    """The two Valkey nodes report an unusable address for the Redis 8.8 node. The default server reports the real one."""
+    """Each test has its own cluster and metadata service. Valkey can replicate from Redis 7, and read its files."""
+
+    REJECTED = "cannot mix Redis and Valkey. To switch, create a new cluster and run `keyway-cli import`"
 
     @classmethod
     def setUpClass(cls):
-        if not server_release().startswith("redis"):
-            raise unittest.SkipTest("needs Redis as the default server")
-        super().setUpClass()
-        cls.start_cluster([redis_server(), newer_server("redis-8.8"), newer_server("valkey-9.1"), newer_server("valkey-9.1")])
-        cls.redis, cls.valkey = cls.cluster.nodes[1:3]
+        if server_release() != "redis-7.0":
+            raise unittest.SkipTest("needs Redis 7.0 as the default server")
+        cls.valkey = newer_server("valkey-9.1")
 
-        def unusable_address():
-            return all(cls.redis.addr.encode() not in node("CLUSTER", "NODES") for node in cls.cluster.nodes[2:])
+    def setUp(self):
+        self.meta = meta_harness.MetaCluster(1)
+        self.addCleanup(self.meta.close)
+        self.service = self.meta.leader()
 
-        wait_until(unusable_address, 30, "Valkey to report the unusable address")
+    def new_cluster(self, *args, **options):
+        self.cluster = Cluster(*args, node_timeout=15000, **options)
+        self.addCleanup(self.cluster.stop)
+        return self.cluster.nodes
 
-    def assert_serves_every_shard(self, client):
-        for shard in range(4):
-            client.ok("SET", self.cluster.key(shard), shard)
-        self.assertNotIn("name not resolved", self.proxy.log())
+    def new_node(self, program=None):
+        return self.enterContext(Server(program, cluster=True))
 
-    def test_proxy_with_a_valkey_seed(self):
-        self.assert_serves_every_shard(self.connect([self.valkey.addr]))
-        wait_until(lambda: "mixes Valkey and Redis" in self.proxy.log(), what="the warning")
+    def assertRejected(self, *args):
+        result = self.cli(*args)
+        self.assertExit(result, FAILED)
+        self.assertIn(self.REJECTED, " ".join(result.stdout.split()))
 
-    def test_attach_through_valkey(self):
-        with self.assertRaisesRegex(ReplyError, "mixes Valkey and Redis"):
-            self.meta.leader().keyway("ATTACH", self.valkey("CLUSTER", "NODES"))
-        self.assertSuccess(self.cli("attach", self.valkey.addr), "4 shards", self.redis.addr)
+    def wait_warning(self, text, is_shown=True):
+        wait_until(lambda: (text in repr(self.service.status()["warnings"])) == is_shown, 30, "the warnings to change")
+
+    def assertReported(self, text):
+        self.wait_warning(text)
+        self.assertExit(self.cli("doctor", "--json"), DEGRADED, "mixed-servers")
+
+    def restart_as(self, node, program):
+        node.kill()
+        node.program = program
+        node.start()
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_no_command_adds_the_other_product(self):
+        redis, valkey = self.new_node(), self.new_node(self.valkey)
+        self.assertRejected("create", redis.addr, valkey.addr)
+        (primary,) = self.new_cluster(1)
+        self.meta.attach(self.cluster)
         self.healthy()
-        self.assert_serves_every_shard(self.connect_through_service())
-        self.assertNotIn("name not resolved", self.meta.leader().log())
+        self.assertRejected("node", "add", valkey.addr, "--replica-of", primary.addr)
+        self.assertRejected("shard", "add", valkey.addr, "--empty")
+        self.assertRejected("shard", "add", redis.addr, "--replica", valkey.addr, "--yes")
+        for node in (primary, redis, valkey):
+            self.assertEqual(len(node("CLUSTER", "NODES").splitlines()), 1)
 
-    def test_doctor(self):
-        report = self.doctor(self.valkey.addr, "--json", meta=False)
-        self.assertIn("mixed-servers", report)
-        self.assertIn("dump-format", report)
-        self.assertNotIn("no-answer", report)
+    def test_a_mixed_cluster_is_not_attached(self):
+        for redis in (redis_server(), newer_server("redis-8.8")):
+            for node in self.new_cluster(2, program=[redis, self.valkey]):
+                self.assertRejected("attach", node.addr)
+                with self.assertRaisesRegex(ReplyError, self.REJECTED):
+                    self.service.keyway("ATTACH", node("CLUSTER", "NODES"))
+        self.assertEqual(self.service.status()["attached"], 0)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_replica_that_restarts_as_valkey_is_not_promoted(self):
+        primary, replica = self.new_cluster(1, 1)
+        self.meta.attach(self.cluster)
+        primary("SET", "key", "value")
+        self.restart_as(replica, self.valkey)
+        self.assertReported(replica.addr + " runs Valkey")
+        wait_until(lambda: replica.info("replication").get("master_link_status") == "up", 30, "the replica to synchronize")
+        self.assertExit(self.cli("failover", primary.addr), FAILED)  # it waits for the replica to join the set
+        self.assertEqual(self.meta.in_sync(), {replica.id: False})
+        primary.kill()
+        wait_until(lambda: "Cannot fail over" in self.service.log(), 30, "the decision")
+        self.assertEqual(replica("ROLE")[0], b"slave")
+        self.assertSuccess(self.cli("failover", primary.addr, "--force"))
+        wait_until(lambda: replica("DBSIZE") == 1 and replica("ROLE")[0] == b"master", 30, "the forced failover")
+
+    def test_a_node_that_has_met_the_cluster_gets_no_slots(self):
+        first, second = self.new_cluster(2)
+        self.meta.attach(self.cluster)
+        valkey = self.new_node(self.valkey)
+        first("CLUSTER", "MEET", valkey.machine.host, valkey.port, valkey.bus_port)
+        self.assertReported(valkey.addr + " runs Valkey")
+        self.assertExit(self.cli("reshard", "--only", 0, "--from", first.addr, "--to", valkey.addr, "--yes"), FAILED, "runs Valkey")
+        valkey.kill()
+        self.assertSuccess(self.cli("node", "remove", valkey.addr, "--yes"))
+        self.wait_warning("runs Valkey", False)
+        self.assertSuccess(self.cli("reshard", "--only", 0, "--from", first.addr, "--to", second.addr, "--yes"))
+
+    def test_a_running_migration_waits_if_its_target_restarts_as_valkey(self):
+        source, target = self.new_cluster(2)
+        self.meta.attach(self.cluster)
+        self.healthy()
+        target.freeze()
+        self.service.keyway("RESHARD", "SLOTS", "0-99", "FROM", source.id, "TO", target.id)
+        self.restart_as(target, self.valkey)
+        wait_until(lambda: "mixes Redis and Valkey" in repr(self.service.keyway("OPS")), 30, "the migration to wait")
+        self.assertIs(self.cluster.owner(0), source)
+
+    def test_a_redis_node_that_valkey_cannot_name_is_reported(self):
+        (valkey,) = self.new_cluster(1, program=self.valkey)
+        self.meta.attach(self.cluster)
+        redis = self.new_node(newer_server("redis-8.8"))
+        redis("CLUSTER", "MEET", valkey.machine.host, valkey.port, valkey.bus_port)
+        wait_until(lambda: redis("CLUSTER", "MYID") in valkey("CLUSTER", "NODES"), 30, "the node to join")
+        self.assertReported("cannot mix Redis and Valkey")
+        self.connect_through_service().ok("SET", "key", "value")

@@ -15,7 +15,6 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/str.h"
-#include "cli/connect/redis_node.h"
 #include "cluster/topology/seeds.h"
 #include "cluster/topology/topology.h"
 
@@ -343,12 +342,6 @@ static void test_unusable_address_can_end_with_any_bytes(void **state) {
         struct kw_topo_view *view = view_with_peer_at(host);
         assert_string_equal(kw_topo_view_unusable_address(view, 0), id_of('b'));
         kw_topo_view_free(view);
-
-        struct kw_str text = {0};
-        kw_str_printf(&text, "%s %s:7001@17001 master\n", id_of('b'), host);
-        kw_cli_cluster_nodes_set_host(&text, id_of('b'), "10.0.0.2");
-        assert_string_equal(text.data + KW_TOPO_ID_LEN, " 10.0.0.2:7001@17001 master\n");
-        kw_str_deinit(&text);
     }
     struct kw_topo_view *named = view_with_peer_at("0123456789012345678901234567890123456789.example");
     assert_null(kw_topo_view_unusable_address(named, 0));

@@ -10,10 +10,21 @@
       of numbers from 1 to 999, in the inventory. List each shard at most once, because its replicas belong on other hosts.
     quiet: true
 
+- name: Check that all shards run the same server
+  ansible.builtin.assert:
+    that: keyway_redis_servers | unique | length <= 1
+    fail_msg: >-
+      'keyway_redis_server' differs between the hosts, but a cluster cannot mix Redis and Valkey. Set it once, for all
+      hosts. To switch, create a new cluster and run `keyway-cli import`.
+    quiet: true
+  vars:
+    keyway_redis_servers: >-
+      {{ groups['keyway_shards'] | default([]) | map('extract', hostvars) | map(attribute='keyway_redis_server', default='redis') | list }}
+
 - name: Read the memory and disk sizes, and look for another server
   ansible.builtin.shell: |
     if grep -qs '^# Written by Ansible' /etc/{{ 'valkey' if keyway_redis_server == 'redis' else 'redis' }}/keyway*.conf; then
-      echo "Cannot change 'keyway_redis_server' on a host that has nodes. Restore a backup on new hosts instead." >&2
+      echo "Cannot change 'keyway_redis_server' on a host that has nodes. To switch, create a new cluster and run keyway-cli import." >&2
       exit 1
     fi
     awk '$1 == "MemTotal:" { print int($2 / 1024) }' /proc/meminfo
