@@ -7,7 +7,7 @@ files. KEYWAY_TEST_SECONDS sets the duration. The seed determines the writes and
 """
 
 import collections
-import contextlib
+import functools
 import itertools
 import os
 import random
@@ -26,7 +26,7 @@ from harness import ConnectionClosed, ReplyError, slot_of, to_bytes, wait_until
 from meta_harness import SECRET, MetaCluster
 
 SECONDS = int(os.environ.get("KEYWAY_TEST_SECONDS", 15))
-RESTART_EVERY_S = 100
+RESTART_EVERY = 24  # operations
 FAULTS_S = 8  # of one operation
 FINISH_S = 90  # after its faults have stopped
 TIMEOUT_S = FAULTS_S + FINISH_S  # of a request
@@ -41,7 +41,8 @@ Space = collections.namedtuple("Space", "database prefixes")
 # The keys of one command or transaction come from one space. Two prefixes make it cross-slot.
 TAGGED, FAMILY, NUMBERED = Space(0, ("{a}", "{a}", "{b}")), Space(0, ("app:1:", "app:1:", "app:2:")), Space(3, ("", "app:1:"))
 SPACES = (TAGGED, FAMILY, NUMBERED, Space(2, ("{a}", "app:1:")))
-LARGE_SIZE = 2500  # elements, which is enough for a migration and a family change to copy a key in parts
+LARGE_SIZE = 2000  # elements, which is enough for a migration and a family change to copy a key in parts
+LARGE_KINDS = dict(zip(large_keys.TYPES, ("sorted-set", "set", "hash", "list", "string", "stream")))
 
 GENERIC_SCRIPT = "return redis.pcall(unpack(ARGV))"
 COUNTING_SCRIPTS = ("return redis.call('INCR', KEYS[1])", "return redis.pcall(ARGV[1], KEYS[1])")
@@ -72,6 +73,12 @@ class Writer:
 
     def key(self, prefix, kind, number):
         return "%sw%d:%s:%d" % (prefix, self.number, kind, number)
+
+    def random_key(self, space, kind):
+        large = [value.key for value in self.large if LARGE_KINDS[type(value)] == kind and space is self.large_space]
+        if large and self.rng.random() < 0.1:
+            return large[0]
+        return self.key(self.rng.choice(space.prefixes), kind, self.rng.randrange(2))
 
     def send(self, database, commands):
         """Returns the replies. SPOP is repeated as the SREM of what it has returned."""
@@ -120,16 +127,15 @@ class Writer:
         return [("MULTI",), script if "script" in context else ("INCR", counter), call.argv, ("EXEC",)]
 
     def write(self, mix):
-        rng, space = self.rng, self.rng.choice(SPACES)
+        rng, space = self.rng, self.rng.choice(mix.spaces)
         commands, calls = [], {}
         for _ in range(rng.choice((1, 2, 5, 10))):
             missing = [name for name in mix.allowed if not self.succeeded[name]]
             name = rng.choice(missing if missing and rng.random() < 0.5 else mix.names)
             kind = random_writes.kind_of(self.catalog.specs[name])
             kind = rng.choice(self.catalog.kinds) if kind == "generic" else kind
-            next_key = lambda: self.key(rng.choice(space.prefixes), kind, rng.randrange(2))
-            call = random_writes.Call(rng, self.catalog, name, next_key, list(DATABASES), mix.skipped)
-            if call.keys and rng.random() < 0.1:
+            call = random_writes.Call(rng, self.catalog, name, functools.partial(self.random_key, space, kind), list(DATABASES), mix.skipped)
+            if call.keys and "large" not in call.keys[0] and rng.random() < 0.1:
                 commands += random_writes.refill(kind, call.keys[0], rng.randrange(10))
             commands += self.in_context(rng.choice(mix.contexts), call, space)
             calls[len(commands) - 1] = name
@@ -148,11 +154,12 @@ class Writer:
 class Mix:
     """The commands and contexts of one operation. With all of them at once, one write would often repair the loss of another."""
 
-    def __init__(self, rng, catalog, skipped):
+    def __init__(self, rng, catalog, focus, skipped=(), contexts=None):
+        self.spaces = SPACES + (focus,) * 2 * len(SPACES)  # most writes go to the keys that move
         self.skipped = skipped
         self.allowed = [name for name in catalog.specs if name not in skipped]
         self.names = rng.sample(self.allowed, len(self.allowed) // rng.choice((1, 2, 4)))
-        self.contexts = rng.sample(CONTEXTS, rng.randint(1, len(CONTEXTS)))
+        self.contexts = contexts or rng.sample(CONTEXTS, rng.randint(1, len(CONTEXTS)))
 
 
 class Faults:
@@ -161,30 +168,39 @@ class Faults:
     def __init__(self, test, kinds):
         self.meta, self.plan = test.meta, test.plan
         self.seed, self.chances = test.rng.randrange(1 << 31), {kind: CHANCES[kind] * test.rng.choice((1, 3)) for kind in kinds}
-        self.resume_after_s = test.rng.choice((0, 3 * test.rng.random(), 3 * test.rng.random(), FINISH_S))
+        self.resume_after_s = test.rng.choice((0, 3 * test.rng.random(), 3 * test.rng.random(), FAULTS_S))
         self.ends = time.monotonic() + FAULTS_S
         self.finished = threading.Event()
 
     def start(self, pauses):
+        if time.monotonic() >= self.ends:
+            return
         self.plan.set({kind: chance for kind, chance in self.chances.items() if pauses or kind != "pause"}, seed=self.seed)
 
-    def supervise(self):
+    def outlast_pause(self):
         paused = None
         while not paused and not self.finished.wait(0.02) and time.monotonic() < self.ends:
             paused = next(filter(link_faults.has_paused, self.meta.nodes), None)
-        if paused:
-            self.start(pauses=False)  # a second pause would leave no quorum
-            paused.frozen = True
-            self.meta.wait_leader(other_than=paused)
-            self.finished.wait(min(self.resume_after_s, FAULTS_S))
-            paused.cont()
-        self.finished.wait(self.ends - time.monotonic())
-        self.plan.clear()
-        # A node may have read the plan just before it was cleared.
+        if not paused:
+            return
+        self.start(pauses=False)  # a second pause would leave no quorum
+        paused.frozen = True
+        self.meta.wait_leader(other_than=paused, timeout=FINISH_S)
+        self.finished.wait(self.resume_after_s)
+        paused.cont()
+
+    def supervise(self):
+        try:
+            self.outlast_pause()
+            self.finished.wait(self.ends - time.monotonic())
+        finally:
+            self.plan.clear()
+        # A node may have chosen to pause just before the plan was cleared.
         while True:
+            has_finished = self.finished.wait(0.1)
             for node in filter(link_faults.has_paused, self.meta.nodes):
                 node.cont()
-            if self.finished.wait(0.1):
+            if has_finished:
                 return
 
 
@@ -207,6 +223,7 @@ class LinkFaults(unittest.TestCase):
         directives.update({"move-together-for": 0, "move-max-block-ms": 1, "move-max-p99-ms": 0})
         self.meta = MetaCluster(3, directives, env=self.plan.env)
         self.addCleanup(self.meta.close)
+        self.addCleanup(lambda: [node.cont() for node in self.meta.nodes])
         self.meta.attach(self.cluster)
         self.meta.leader().keyway("PUT", "config", "databases-spread", 2)
         directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "databases-spread": 2, "workers": 1, "request-timeout": TIMEOUT_S * 1000}
@@ -227,7 +244,7 @@ class LinkFaults(unittest.TestCase):
 
     def ask(self, *args):
         """Runs a KEYWAY subcommand on the leader, which may pause at any time."""
-        with self.meta.leader().raw(timeout=1) as c:
+        with self.meta.leader(timeout=FINISH_S).raw(timeout=2) as c:
             return c.ok("KEYWAY", *args)
 
     # ---- comparing the data
@@ -299,13 +316,18 @@ class LinkFaults(unittest.TestCase):
             c.ok("FLUSHALL")
         for writer in self.writers:
             writer.refill(self.catalog.kinds)
-            writer.refill_large(large_keys.TYPES)
+        self.refill_large()
         self.expected_data()
+
+    def refill_large(self):
+        for writer in self.writers:
+            writer.refill_large(large_keys.TYPES)
 
     # ---- the operations
 
-    def migrate(self, faults, tag, is_atomic):
-        """Migrates the tag's slot to the other shard, with some other slots that have keys."""
+    def migrate(self, faults, space, is_atomic):
+        """Migrates the space's main slot to the other shard, with some other slots that have keys."""
+        tag = self.stored_name(space.database, to_bytes(space.prefixes[0]))
         owners = self.owners()
         source = owners[slot_of(tag)]
         (target,) = set(self.primaries()) - {source}
@@ -313,15 +335,17 @@ class LinkFaults(unittest.TestCase):
         slots = sorted({slot_of(tag), *self.rng.sample(used, self.rng.randint(0, min(len(used), 10)))})
         self.note("Migrating %s from %s to %s%s" % (slots, source.addr, target.addr, " atomically" * is_atomic))
         request = ("RESHARD", "SLOTS", ",".join(map(str, slots)), "FROM", source.id, "TO", target.id, *["ATOMIC"] * is_atomic)
+        parts = target.calls("kw.parts")
         faults.start(pauses=False)  # the request must get its reply
         self.meta.leader().keyway(*request)
         faults.start(pauses=True)
-        wait_until(lambda: self.ask("GET", "operations", "move").startswith(b"move ended"), TIMEOUT_S, "the migration to finish")
+        record = wait_until(lambda: re.match(rb"move ended.*", self.ask("GET", "operations", "move")), TIMEOUT_S, "the migration to finish")[0]
         owners = self.owners()
         self.assertEqual([slot for slot in slots if owners[slot] is not target], [], "these slots have not moved")
-        self.operations["atomic migration" if is_atomic else "migration of %s to %s" % (tag, "ab"[self.primaries().index(target)])] += 1
+        self.operations["atomic migration" if is_atomic and b"fallback=" not in record else "migration key by key"] += 1
+        self.operations["part of a large key"] += target.calls("kw.parts") - parts
 
-    def change_family(self, faults):
+    def change_family(self, faults, _):
         """Repeats the change as an operator would, for as long as its error says so."""
         pattern, replacement = next(self.families)
         request = ["SET", "app", pattern] if pattern else ["DEL", "app"]
@@ -341,15 +365,15 @@ class LinkFaults(unittest.TestCase):
         self.pattern, self.replacement = pattern, replacement
         self.operations["family " + (pattern or "removal")] += 1
 
-    def run_operation(self, operation, *args, skipped=()):
+    def run_operation(self, operation, focus, *args, **mix_options):
         # A kind of fault that has not fired yet is always included.
         fired = link_faults.injected(self.meta)
         faults = Faults(self, [kind for kind in link_faults.KINDS if self.rng.random() < 0.5 or not fired[kind]])
-        mix, stop = Mix(self.rng, self.catalog, skipped), threading.Event()
+        mix, stop = Mix(self.rng, self.catalog, focus, **mix_options), threading.Event()
         workers = [harness.Worker(writer.write_until, stop, mix) for writer in self.writers]
         supervisor = harness.Worker(faults.supervise)
         try:
-            operation(faults, *args)
+            operation(faults, focus, *args)
         finally:
             stop.set()
             faults.finished.set()
@@ -359,47 +383,50 @@ class LinkFaults(unittest.TestCase):
         self.note("Comparing")
         self.compare()
 
-    def migrate_atomically(self, tag):
-        """Keeps every pending entry's message in its stream, because the servers would drop the entry otherwise."""
-        for writer in self.writers:
+    def migrate_atomically(self, space, omits_writes):
+        """A write that the servers omit from their stream must stop the handover, so only some runs have such writes."""
+        for writer in self.writers:  # no pending entry may lack its message
             writer.refill(["stream"])
             writer.refill_large([kind for kind in large_keys.TYPES if kind is not large_keys.Stream])
-        self.run_operation(self.migrate, tag, True, skipped=random_writes.DELETES_MESSAGES)
-        for writer in self.writers:
-            writer.refill_large(large_keys.TYPES)
+        skipped = random_writes.DELETES_MESSAGES | (set() if omits_writes else {"msetex"})
+        contexts = CONTEXTS if omits_writes else ("alone", "in MULTI")
+        self.run_operation(self.migrate, space, True, skipped=skipped, contexts=contexts)
+        self.refill_large()
 
     def schedule(self):
-        """Yields operations. Each round of them adds, changes and removes the family, and migrates each tag."""
-        tags = ["{a}", DATABASES[3].decode()]
+        """Yields operations. Each round adds, changes and removes the family, and migrates two spaces, one there and back."""
+        spaces = (TAGGED, NUMBERED)
         while True:
-            operations = [lambda: self.run_operation(self.change_family)] * len(FAMILIES)
-            operations += [lambda tag=tag: self.run_operation(self.migrate, tag, False) for tag in (*tags, self.rng.choice(tags))]
-            operations += [lambda: self.migrate_atomically(self.rng.choice(tags))] * harness.has_atomic_migration()
+            operations = [functools.partial(self.run_operation, self.change_family, FAMILY)] * len(FAMILIES)
+            operations += [functools.partial(self.run_operation, self.migrate, space, False) for space in (*spaces, self.rng.choice(spaces))]
+            if harness.has_atomic_migration():
+                operations += [functools.partial(self.migrate_atomically, self.rng.choice(spaces), omits) for omits in (False, True)]
             self.rng.shuffle(operations)
             yield from operations
+            self.refill_large()  # the writes have shrunk or deleted some
 
     def gaps(self):
         """Returns what the run has not covered yet."""
         fired = link_faults.injected(self.meta)
         gaps = ["the fault " + kind for kind in link_faults.KINDS if not fired[kind]]
+        wanted = ["part of a large key"] + ["atomic migration"] * harness.has_atomic_migration()
+        gaps += ["one " + name for name in wanted if not self.operations[name]]
         return gaps + ["a successful " + name.upper() for name in self.catalog.specs if not self.succeeded[name]]
 
     def test_migrations_and_family_changes(self):
-        first_round, extra_operations = len(FAMILIES) + 3 + harness.has_atomic_migration(), 20
+        first_round, extra_operations = len(FAMILIES) + 3 + 2 * harness.has_atomic_migration(), 20
         self.note("KEYWAY_TEST_SEED=%d on %s" % (harness.SEED, harness.server_release()))
         self.refill()
-        restarted = time.monotonic()
         for count, operation in enumerate(self.schedule(), 1):
             operation()
             if count >= first_round and time.monotonic() > self.began + SECONDS:
                 extra_operations -= 1
                 if not self.gaps() or not extra_operations:
                     break
-            if time.monotonic() > restarted + RESTART_EVERY_S:
+            if count % RESTART_EVERY == 0:
                 self.restart_all_nodes()
                 self.compare(has_restarted=True)
                 self.refill()
-                restarted = time.monotonic()
         self.restart_all_nodes()
         self.compare(has_restarted=True)
 

@@ -84,7 +84,12 @@ class Call:
         return self.key() if word.startswith("@") else self.catalog.payloads[0] if word == "PAYLOAD" else word
 
     def is_allowed(self, argument):
-        return argument.get("token") not in self.skipped and argument["type"] != b"pattern"
+        if argument.get("token") in self.skipped or argument["type"] == b"pattern":
+            return False
+        inner = argument.get("arguments", [])
+        if argument["type"] == b"oneof":
+            return any(map(self.is_allowed, inner))
+        return all(self.is_allowed(one) or b"optional" in one.get("flags", []) for one in inner)
 
     def arguments(self, arguments):
         is_chosen = lambda argument: b"optional" not in argument.get("flags", []) or self.is_allowed(argument) and self.rng.random() < 0.3
@@ -123,6 +128,8 @@ class Call:
             return known if rng.random() < 0.5 or self.name == "xadd" else rng.choice(["0", "2", "9-0", "9-1", "9-2", "9-3"])
         if name in ("value", "element") and self.spec.group not in ("bitmap", "module") and rng.random() < 0.7:
             return rng.randrange(10**6)
+        if name.endswith("digest"):
+            return "0" * 16
         fixed = {"ttl": 0, "min-idle-time": 0, "encoding": "u8", "idmp-duration": 80_000, "serialized-value": self.catalog.payloads[0]}
         return fixed.get(name, rng.choice((0, 1, 1, 1, 1, 2, 2, 3, 5, 11)))
 
@@ -162,8 +169,9 @@ def _fields(reply):
 
 
 def _describe_stream(reply):
-    """Leaves out the times, and the layout in memory. The digest covers the entries."""
-    stream = {name: value for name, value in _fields(reply).items() if name not in ("radix-tree-keys", "radix-tree-nodes", "entries")}
+    """Leaves out the times, the layout in memory, and the idempotency IDs, which expire. The digest covers the entries."""
+    ignored = ("radix-tree-keys", "radix-tree-nodes", "pids-tracked", "iids-tracked", "entries")
+    stream = {name: value for name, value in _fields(reply).items() if name not in ignored}
     stream["groups"] = groups = [_fields(words) for words in stream["groups"]]
     for group in groups:
         group["pending"] = [(entry, consumer, deliveries) for entry, consumer, _, deliveries in group["pending"]]
