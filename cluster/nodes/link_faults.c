@@ -12,7 +12,7 @@
 #include "base/log.h"
 #include "base/str.h"
 
-enum kind { DELAY_COMMAND, DELAY_REPLY, LATE_COMMAND, LOSE_COMMAND, LOSE_REPLY, PAUSE, KINDS };
+enum kind { DELAY_COMMAND, DELAY_REPLY, LATE_COMMAND, LOSE_COMMAND, LOSE_REPLY, PAUSE, PAUSE_AFTER, KINDS };
 
 enum {
     PLAN_SIZE = 256,
@@ -23,8 +23,8 @@ enum {
     BREAK_MS = 5,
 };
 
-static const char *const kind_names[KINDS] = {"delay-command", "delay-reply", "late-command",
-                                              "lose-command",  "lose-reply",  "pause"};
+static const char *const kind_names[KINDS] = {"delay-command", "delay-reply", "late-command", "lose-command",
+                                              "lose-reply",    "pause",       "pause-after"};
 
 struct kw_link_fault {
     enum kind kind;
@@ -143,6 +143,10 @@ static bool is_delay(enum kind kind) {
     return kind == DELAY_COMMAND || kind == DELAY_REPLY;
 }
 
+static bool is_pause(enum kind kind) {
+    return kind == PAUSE || kind == PAUSE_AFTER;
+}
+
 static void on_timer_closed(uv_handle_t *handle) {
     struct kw_link_fault *fault = handle->data;
     kw_str_deinit(&fault->held);
@@ -186,7 +190,7 @@ void kw_link_faults_inject(struct kw_link_fault **current, struct kw_stream *str
     int rc = uv_timer_init(stream->tcp.loop, &fault->timer);
     KW_ASSERT(rc == 0);
     fault->timer.data = fault;
-    if (kind != PAUSE) uv_timer_start(&fault->timer, on_timer, is_delay(kind) ? fault->delay_ms : BREAK_MS, 0);
+    if (!is_pause(kind)) uv_timer_start(&fault->timer, on_timer, is_delay(kind) ? fault->delay_ms : BREAK_MS, 0);
 }
 
 int kw_link_fault_write(struct kw_link_fault *fault, const void *bytes, size_t len) {
@@ -198,7 +202,8 @@ int kw_link_fault_write(struct kw_link_fault *fault, const void *bytes, size_t l
     /* A corked link checks its gate once more before it writes. The worst time for a pause is after that. */
     if (fault->kind == PAUSE) (void)raise(SIGSTOP);
     int err = kw_stream_write(fault->stream, bytes, len);
-    if (fault->kind == PAUSE) end_fault(fault);
+    if (fault->kind == PAUSE_AFTER) (void)raise(SIGSTOP);
+    if (is_pause(fault->kind)) end_fault(fault);
     return err;
 }
 

@@ -11,6 +11,7 @@
  *   lose-reply     The command arrives, and the connection breaks before its reply does.
  *   pause          The process stops itself with SIGSTOP after its last check, just before it writes the command.
  *                  The test must resume it.
+ *   pause-after    Likewise just after the write, so that the reply is the first thing that it reads when it resumes.
  *
  * The test writes a plan to a file, which is read before every command. An empty or missing file injects nothing:
  *

@@ -30,7 +30,7 @@ RESTART_EVERY = 24  # operations
 FAULTS_S = 8  # of one operation
 FINISH_S = 90  # after its faults have stopped
 TIMEOUT_S = FAULTS_S + FINISH_S  # of a request
-CHANCES = {"pause": 15, **dict.fromkeys(set(link_faults.KINDS) - {"pause"}, 12)}  # per 1,000 commands
+CHANCES = (10, 30, 80)  # of one kind of fault in one operation, per 1,000 commands
 
 # The prefixes of the stored names. Database 2 is distributed, and database 3 has one slot.
 DATABASES = {0: b"", 2: b"<db2s>", 3: b"{db3q}"}
@@ -167,7 +167,7 @@ class Faults:
 
     def __init__(self, test, kinds):
         self.meta, self.plan = test.meta, test.plan
-        self.seed, self.chances = test.rng.randrange(1 << 31), {kind: CHANCES[kind] * test.rng.choice((1, 3)) for kind in kinds}
+        self.seed, self.chances = test.rng.randrange(1 << 31), {kind: test.rng.choice(CHANCES) for kind in kinds}
         self.resume_after_s = test.rng.choice((0, 3 * test.rng.random(), 3 * test.rng.random(), FAULTS_S))
         self.ends = time.monotonic() + FAULTS_S
         self.finished = threading.Event()
@@ -175,7 +175,7 @@ class Faults:
     def start(self, pauses):
         if time.monotonic() >= self.ends:
             return
-        self.plan.set({kind: chance for kind, chance in self.chances.items() if pauses or kind != "pause"}, seed=self.seed)
+        self.plan.set({kind: chance for kind, chance in self.chances.items() if pauses or kind not in link_faults.PAUSES}, seed=self.seed)
 
     def outlast_pause(self):
         paused = None
@@ -368,7 +368,7 @@ class LinkFaults(unittest.TestCase):
     def run_operation(self, operation, focus, *args, **mix_options):
         # A kind of fault that has not fired yet is always included.
         fired = link_faults.injected(self.meta)
-        faults = Faults(self, [kind for kind in link_faults.KINDS if self.rng.random() < 0.5 or not fired[kind]])
+        faults = Faults(self, [kind for kind in link_faults.KINDS if self.rng.random() < 0.35 or not fired[kind]])
         mix, stop = Mix(self.rng, self.catalog, focus, **mix_options), threading.Event()
         workers = [harness.Worker(writer.write_until, stop, mix) for writer in self.writers]
         supervisor = harness.Worker(faults.supervise)

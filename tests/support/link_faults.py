@@ -7,7 +7,8 @@ import re
 import harness
 import processes
 
-KINDS = ("delay-command", "delay-reply", "late-command", "lose-command", "lose-reply", "pause")
+PAUSES = ("pause", "pause-after")
+KINDS = ("delay-command", "delay-reply", "late-command", "lose-command", "lose-reply", *PAUSES)
 
 
 class Plan:

@@ -339,3 +339,27 @@ def test_expiry_times_stay_exact_if_the_reply_to_a_batch_is_lost(replicas):
         assert link_faults.injected(meta)["lose-reply"] > 0
     with target.client() as c:
         assert c.pipeline([("PEXPIRETIME", key) for key in expiries]) == list(expiries.values())
+
+
+@pytest.mark.core
+@pytest.mark.long
+def test_a_leader_that_resumes_does_not_repair_what_its_successor_has_moved():
+    """The repair deletes the keys of an unsent batch from the target. It follows the reply to SETSLOT, which has waited."""
+    cluster, plan = harness.Cluster(2, 0, 60000), link_faults.Plan()
+    source, target = cluster.nodes
+    keys = [cluster.key(0, i) for i in range(10)]
+    source("MSET", *(word for key in keys for word in (key, "value")))
+    with MetaCluster(3, {"election-timeout": 1000}, env=plan.env) as meta:
+        meta.attach(cluster)
+        plan.set({"lose-command": 1000}, only="'MIGRATE'")
+        meta.leader().keyway("RESHARD", "SLOTS", harness.slot_of(keys[0]), "FROM", source.id, "TO", target.id)
+        wait_until(lambda: link_faults.injected(meta), 30, "a batch to fail")
+        plan.set({"pause-after": 1000}, only=" IMPORTING ")
+        (paused,) = wait_until(lambda: list(filter(link_faults.has_paused, meta.nodes)), 30, "the leader to pause")
+        plan.clear()
+        paused.frozen = True
+        successor = meta.wait_leader(other_than=paused)
+        wait_until(lambda: successor.keyway("GET", "operations", "move").startswith(b"move ended"), 60, "the migration to finish")
+        paused.cont()
+        meta.followers()
+    assert target("EXISTS", *keys) == len(keys)
