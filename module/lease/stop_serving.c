@@ -132,6 +132,8 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
             after_stall && !ignores_bus && !kw_atomic_is_importing() && kw_pause_begin(0, 2LL * KW_RULE_WAKE_MS, "ALL");
         drop_ms = now_ms + (paused ? KW_RULE_WAKE_MS : DROP_AFTER_MS);
     }
+    /* The same holds for another client's pause, which may end at any moment. */
+    if (begins && !paused && kw_pause_has_postponed()) drop_ms = now_ms;
     if (paused && !after_stall) drop_ms = now_ms;
     if (has_table &&
         (now_ms >= drop_ms || table.epoch != kw_lease_file->epoch || !kw_slots_are_empty(&kw_lease_file->dropped))) {

@@ -605,6 +605,24 @@ class PostponedWrites(Base):
         self.assertWrites(WRITES + 1)
 
 
+class PausedPrimary(Base):
+    PRIMARIES = 1
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_postponed_write_does_not_run_without_a_lease(self):
+        """Redis 7.2 and Valkey do not pass a postponed command through the module's filter again."""
+        self.service.kill()
+        with self.primary.client() as admin, self.primary.client() as writer:
+            admin.ok("CLIENT", "PAUSE", 600000, "WRITE")
+            writer.send("INCR", self.key)
+            wait_until(lambda: int(self.primary.info("clients")["blocked_clients"]) == 1, 30, "the write to be postponed")
+            self.replica.kill()
+            self.wait_lease(self.primary, "expired")
+            admin.ok("CLIENT", "UNPAUSE")
+            self.assertIsInstance(writer.read(), ReplyError)
+
+
 class FormerPrimary(Base):
     PRIMARIES = 1
     CONFIG = {"appendfsync": "no"}
