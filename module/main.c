@@ -41,11 +41,7 @@ static void on_loop(bool after_sleep) {
     kw_filter_settle();
     kw_handover_tick(false);
     kw_startup_allow_replay();
-    kw_lease_enforce();
-    kw_divergence_between_scripts();
-    kw_fence_close_links();
-    kw_identity_announce();
-    kw_aof_update();
+    kw_lease_on_loop();
     if (after_sleep) {
         kw_hop_check_script();
         kw_pause_on_loop();
@@ -88,9 +84,7 @@ static void review_safety_steps(void) {
 static void on_timer(void) {
     review_safety_steps();
     kw_handover_tick(true);
-    kw_divergence_tick();
-    if (kw_lease_file->is_diverged) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
-    kw_aof_invalidate();
+    kw_lease_on_cron();
     kw_databases_tick();
     kw_followed_tick();
     recheck_keys(false);
@@ -118,10 +112,7 @@ static void on_role_change(void) {
 static void on_loading(uint64_t phase) {
     start_term();
     kw_startup_allow_replay();
-    kw_lease_enforce(); /* a node that loads its data reads the cluster bus, but does not run its event loop */
-    kw_fence_on_loading();
-    kw_divergence_on_loading(phase);
-    kw_aof_on_loading(phase == RM_LOADING_ENDED);
+    kw_lease_on_loading(phase);
     kw_databases_on_loading();
     if (phase == RM_LOADING_FROM_PRIMARY) { /* the data that these steps should have protected is gone */
         kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
@@ -152,22 +143,14 @@ static void on_server_event(rm_context *context KW_UNUSED, rm_event event, uint6
         kw_identity_invalidate();
         kw_locks_on_config_change();
         break;
-    case RM_EVENT_SHUTDOWN:
-        (void)kw_divergence_check();
-        kw_aof_on_shutdown();
-        break;
+    case RM_EVENT_SHUTDOWN: kw_lease_on_shutdown(); break;
     default: break;
     }
 }
 
 static void print_state(rm_info_context *info) {
     kw_lease_print_info(info);
-    kw_aof_print_info(info);
-    rm.InfoAddFieldLongLong(info, "diverged", kw_divergence_check());
-    kw_safety_report(KW_SAFETY_LEASE_FILE, kw_lease_file_is_unsaved()); /* a failover must see it at once */
-    kw_safety_print_info(info);
     kw_families_print_info(info);
-    kw_stall_print_info(info);
     if (kw_startup_aof_is_unsaved()) rm.InfoAddFieldLongLong(info, "appendonly_unsaved", 1);
     kw_channels_print_info(info);
     rm.InfoAddFieldLongLong(info, "parked_slots", kw_locks_count_parked());

@@ -36,6 +36,22 @@ if(KEYWAY_TESTS)
   foreach(name test_failover_plan test_lease_rule)
     target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease/grant_and_expiry_rules.c)
   endforeach()
+  # The failover simulator loads one copy of the lease for each node, from the directory of its own program.
+  set(entry unit/cluster/failover_plan/module/entry.c)
+  file(GLOB lease_sources CONFIGURE_DEPENDS ../module/lease/*.c ../module/server/*.c ../module/lib/*.c)
+  add_library(simulated_lease MODULE ${entry} ${lease_sources} ${PROJECT_SOURCE_DIR}/cluster/slot.c)
+  set_target_properties(simulated_lease PROPERTIES PREFIX "" C_VISIBILITY_PRESET hidden
+    LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
+  target_include_directories(simulated_lease PRIVATE ${PROJECT_SOURCE_DIR})
+  target_compile_definitions(simulated_lease PRIVATE _GNU_SOURCE)
+  # _FORTIFY_SOURCE would rename the functions that the entry point wraps.
+  get_target_property(options kw_flags INTERFACE_COMPILE_OPTIONS)
+  list(FILTER options EXCLUDE REGEX "^-fPIE$|FORTIFY")
+  target_compile_options(simulated_lease PRIVATE ${options} -U_FORTIFY_SOURCE)
+  target_link_options(simulated_lease PRIVATE $<TARGET_PROPERTY:kw_flags,INTERFACE_LINK_OPTIONS>)
+  kw_wrap(simulated_lease ${entry})
+  add_dependencies(test_failover_plan simulated_lease)
+  target_link_libraries(test_failover_plan PRIVATE ${CMAKE_DL_LIBS})
   # `./dev test` leaves the longest ones to CI. Elsewhere, they start first.
   set(long_tests unit.buffer unit.disk unit.disk_scan unit.failover_plan unit.keyspace_preamble unit.learner unit.machine
       unit.migration_plan unit.raft_node unit.script_analysis unit.txn_sim)

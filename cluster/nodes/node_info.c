@@ -9,15 +9,15 @@
 enum { LAST_COMMON_FORMAT = 702 }; /* Redis 7.2 wrote the last format that both Redis and Valkey read */
 
 struct field {
-    const char *name;
+    struct kw_arg name;
     size_t at;
     size_t size; /* buffer size for text; 0 for a number */
 };
 
 #define TEXT(name, member)                                                                                             \
-    { name, offsetof(struct kw_node_info, member), sizeof(((struct kw_node_info *)0)->member) }
+    { {name, sizeof(name) - 1}, offsetof(struct kw_node_info, member), sizeof(((struct kw_node_info *)0)->member) }
 #define NUMBER(name, member)                                                                                           \
-    { name, offsetof(struct kw_node_info, member), 0 }
+    { {name, sizeof(name) - 1}, offsetof(struct kw_node_info, member), 0 }
 
 /* A replica reports two offsets. slave_repl_offset comes first and takes precedence. */
 static const struct field fields[] = {
@@ -140,7 +140,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
         for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
             bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;
-            if (!second && kw_arg_equals(name, fields[i].name)) set_field(out, &fields[i], value.data, value.len);
+            if (!second && kw_arg_same(name, fields[i].name)) set_field(out, &fields[i], value.data, value.len);
         }
     }
     out->replicas -= out->followers;

@@ -158,9 +158,7 @@ static KW_INLINE verdict read_name(request *r) {
 
 /* Notices what has happened since the previous command, for which the server has no event. */
 static KW_INLINE verdict catch_up(request *r) {
-    /* A busy script must not find itself on a replica. */
-    if (kw_takeover_is_due && kw_server_is_in_script() && !kw_text_is(r->name, "replconf")) kw_order_take_over_again();
-    if (kw_script_is_demoted && !kw_server_is_in_script()) kw_divergence_between_scripts();
+    kw_lease_before_command(r->name);
     if (deferred.exists) kw_filter_settle();
     if (kw_handover_is_unreplicated) kw_handover_replicate();
     if (rm.AvoidReplicaTraffic()) kw_pause_note_command();
@@ -259,15 +257,11 @@ static KW_INLINE verdict accept_plain_command(request *r) {
 
 /* ---- The stages for special commands, and for all commands while the node has locks or is fenced */
 
-/*
- * Replaces a command that would expose the data of a primary without a lease, although it names no key. PSYNC must not
- * fail with BUSY either, because the replica would fall back to SYNC (findings/replica-falls-back-to-sync.sh).
- */
+/* Replaces a command that would expose the data of a primary without a lease, although it names no key. */
 static verdict hide_unleased_data(request *r) {
     bool lists_keys = kw_fenced && (kw_text_is(r->name, "scan") || kw_text_is(r->name, "keys") ||
                                     kw_text_is(r->name, "randomkey") || kw_text_is(r->name, "dbsize"));
-    bool copies = r->kind == SYNC &&
-                  ((kw_server_is_in_script() && kw_replication_is_psync(r->command)) || !kw_lease_allows_copy());
+    bool copies = r->kind == SYNC && !kw_lease_allows_sync(r->command);
     if (!lists_keys && !copies) return PASS;
     kw_argument_replace(r->command, 0, KW_TEXT("KW.UNLEASED"));
     return REWRITE; /* it must still keep its place in a pipeline, and end its client's wait */
@@ -278,9 +272,7 @@ static verdict guard_replication(request *r) {
     if (r->kind == CLUSTER) kw_node_redirect_setslot(r->command); /* it keeps the name */
     if (r->kind == SYNC) kw_replication_guard_psync(r->command);  /* so does this */
     if (r->kind != REPLCONF) return PASS;
-    kw_identity_check(r->command);
-    kw_aof_on_replconf(r->command);
-    kw_divergence_on_replconf(r->command);
+    kw_lease_on_replconf(r->command);
     return REWRITE;
 }
 

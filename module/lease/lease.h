@@ -22,6 +22,20 @@ void kw_lease_enforce(void);
 bool kw_lease_allows_copy(void);
 /* Makes a replica drop its link and take a new replication ID. Never call it during a command of the primary. */
 void kw_lease_leave_history(void);
+void kw_lease_print_rule(rm_info_context *info);
+
+/* ---- events.c: what the rest of the module calls */
+
+/* Call it before and after each sleep of the event loop. */
+void kw_lease_on_loop(void);
+/* Call it from the server's periodic timer. */
+void kw_lease_on_cron(void);
+void kw_lease_on_loading(uint64_t phase);
+void kw_lease_on_shutdown(void);
+/* Inspects a REPLCONF in the filter, and may rewrite it. */
+void kw_lease_on_replconf(rm_command *replconf);
+/* Returns false if the filter must replace this SYNC or PSYNC with KW.UNLEASED. */
+bool kw_lease_allows_sync(rm_command *sync);
 /* Call it only on a cluster node. */
 void kw_lease_print_info(rm_info_context *info);
 

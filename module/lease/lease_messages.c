@@ -403,7 +403,7 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
 }
 
 /* Bit i of a mask stands for the ith member of the grant. */
-void kw_lease_print_info(rm_info_context *info) {
+void kw_lease_print_rule(rm_info_context *info) {
     static const char *const names[] = {
         [KW_RULE_OFF] = "off", [KW_RULE_HELD] = "held", [KW_RULE_EXPIRED] = "expired", [KW_RULE_WAITING] = "waiting"};
     uint64_t now = refresh();

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "module/lease/lease.h"
+#include "module/server/calls.h"
 
 enum { KW_ORDER_PEERS_MAX = 64 };
 enum { KW_ORDER_MESSAGE = 186 };
@@ -29,3 +30,10 @@ void kw_order_follow(void);
 /* Rewrites a CLUSTER command that contradicts the order into KW.MANAGED, and then returns true. */
 bool kw_order_rejects(rm_command *cluster);
 rm_command_fn kw_managed_command;
+
+/* Call it from the filter for each command, except the module's own calls. */
+static inline void kw_lease_before_command(kw_text name) {
+    /* A busy script must not find itself on a replica. */
+    if (kw_takeover_is_due && kw_server_is_in_script() && !kw_text_is(name, "replconf")) kw_order_take_over_again();
+    if (kw_script_is_demoted && !kw_server_is_in_script()) kw_divergence_between_scripts();
+}

@@ -615,7 +615,7 @@ class PausedPrimary(Base):
         self.service.kill()
         with self.primary.client() as admin, self.primary.client() as writer:
             admin.ok("CLIENT", "PAUSE", 600000, "WRITE")
-            writer.send("INCR", self.key)
+            writer.send(harness.encode("INCR", self.key))
             wait_until(lambda: int(self.primary.info("clients")["blocked_clients"]) == 1, 30, "the write to be postponed")
             self.replica.kill()
             self.wait_lease(self.primary, "expired")

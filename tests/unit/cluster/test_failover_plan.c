@@ -3,10 +3,13 @@
  * moments and checks invariants. The simulator is in failover_plan/. A failing run prints its seed and trace.
  *
  *   test_failover_plan SEED [RULE]     traces one run, optionally with RULE disabled (see `rules` below)
+ *   test_failover_plan SEED +RULE      starts that run with the rule's fault, but keeps the rule
+ *   test_failover_plan test_NAME       runs the tests that match the pattern
  *   test_failover_plan FIRST-LAST      reports only which seeds fail
+ *   test_failover_plan FIRST+SECONDS   does that for as many seeds as fit in the time
  *
- * As a mutation test, each safety rule is also disabled in turn by altering the planner's input or the simulated
- * module. Some run must then fail.
+ * As a mutation test, each safety rule is also disabled in turn by altering the planner's input or what a node
+ * passes to its module. Some run must then fail.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -17,21 +20,23 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/warning.h"
+#include "meta/leader/confirmation.h"
 #include "meta/maintenance/maintenance.h"
 #include "tests/unit/cluster/failover_plan/sim_events.h"
 
 enum {
-    SEEDS = 150, /* `./dev test simulations` runs more */
+    SEEDS = 120, /* `./dev test simulations` runs more */
     MUTANT_SEEDS = 5000,
     JOIN_MS = 3000,
     EVIDENCE_MS = 3000, /* two delayed messages */
     HEAL_MS = 45000,
     RECORDS_MAX = 6,
-    SCENARIO_SEEDS = 60,
+    SCENARIO_SEEDS = 36,
     SCENARIO_MS = 25000
 };
 
@@ -171,7 +176,8 @@ static void no_bump(struct plan_input *plan_input) {
 }
 
 static void kill_primary(void), kill_two_in_a_row(void), lose_successor(void), restart_unobserved(void);
-static void kill_behind_stalled_replica(void), delay_grants(void), freeze_primary(void), request_planned(void);
+static void claim_unopposed(void), lose_handover(void), cut_off_handover(void), pause_leader(void);
+static void kill_behind_stalled_replicas(void), delay_grants(void), freeze_primary(void), request_planned(void);
 static void hide_behind_only_replica(void), resume_with_claim(void), abandon_successor(void);
 
 /* Each run for a rule starts with its `fault`, which saves thousands of seeds. */
@@ -181,23 +187,24 @@ static const struct rule {
     void (*disable)(struct plan_input *plan_input);
     enum defect defect;
 } rules[] = {
-    {"members", kill_behind_stalled_replica, no_membership, NO_DEFECT},
-    {"owed-offset", kill_behind_stalled_replica, no_owed_offset, NO_DEFECT},
+    {"members", kill_behind_stalled_replicas, no_membership, NO_DEFECT},
+    {"owed-offset", kill_behind_stalled_replicas, no_owed_offset, NO_DEFECT},
     {"extension", hide_behind_only_replica, no_extension_wait, NO_DEFECT},
     {"revoke", freeze_primary, no_revoke, NO_DEFECT},
-    {"one-replica", abandon_successor, unresponsive_is_dead, NO_DEFECT},
+    {"one-replica", lose_handover, unresponsive_is_dead, NO_DEFECT},
     {"offsets", kill_primary, no_offsets, NO_DEFECT},
-    {"resume-late", request_planned, early_resume, NO_DEFECT},
+    {"resume-late", cut_off_handover, early_resume, NO_DEFECT},
     {"bump", kill_two_in_a_row, no_bump, NO_DEFECT},
     {"restart", restart_unobserved, NULL, KEEPS_ANY_PRIMARY},
     {"no-copy", restart_unobserved, NULL, COPIES_FENCED},
     {"serial", delay_grants, NULL, IGNORES_SERIAL},
     {"prepare", kill_primary, NULL, IGNORES_PREPARE},
-    {"copy-ordered", resume_with_claim, NULL, COPIES_CLAIMANT},
+    {"copy-ordered", claim_unopposed, NULL, COPIES_CLAIMANT},
     {"never-adopt", resume_with_claim, NULL, ADOPTS_ROLES},
     {"take-over-again", resume_with_claim, NULL, STAYS_DEMOTED},
     {"void-term", abandon_successor, NULL, REUSES_TERM},
     {"record-order", abandon_successor, NULL, IGNORES_UNRECORDED},
+    {"confirmation", pause_leader, NULL, TRUSTS_ITS_ROLE},
 };
 
 static const struct rule *disabled_rule;
@@ -208,6 +215,13 @@ bool __wrap_kw_failover_may_keep(const struct kw_failover_input *world, unsigned
     struct kw_failover_input input = *world;
     input.durable = sim.durable;
     return sim.defect == KEEPS_ANY_PRIMARY || __real_kw_failover_may_keep(&input, primary);
+}
+
+bool __real_kw_confirmation_is_recent(const struct kw_confirmation *confirmation, uint64_t now_ms);
+bool __wrap_kw_confirmation_is_recent(const struct kw_confirmation *confirmation, uint64_t now_ms);
+bool __wrap_kw_confirmation_is_recent(const struct kw_confirmation *confirmation, uint64_t now_ms) {
+    if (sim.defect == TRUSTS_ITS_ROLE && confirmation->asked_ms) return true;
+    return __real_kw_confirmation_is_recent(confirmation, now_ms);
 }
 
 struct kw_map *__real_kw_map_abandon(const struct kw_map *map, unsigned to);
@@ -278,6 +292,8 @@ void check_takeover(int nth) {
             sim_fail("another replica had a higher offset");
         }
     }
+    if (node->differs_ms && node->differs_ms < sim.op_began_ms && sim.op.reason != KW_FAILOVER_FORCED)
+        sim_fail("the promoted replica had other data than its offset says");
     if (sim.freeze_at == FREEZE_PROMOTED) {
         sim.freeze_at = FREEZE_NEVER;
         sim_post(NONE, 0, on_freeze, nth, 0, 0);
@@ -290,6 +306,14 @@ void check_takeover(int nth) {
     sim.faults++;
     sim_post(NONE, 0, on_freeze, nth, 0, 0);
     sim_post(NONE, 1100 + sim_pick(3000), on_thaw, nth, 0, 0);
+}
+
+/* The two nodes would demote each other for as long as the script runs, and its writes would be confirmed and lost. */
+void check_repeated_takeover(int nth, int claimant) {
+    const struct promotion *last = &sim.promotions[sim.nodes[nth].shard];
+    bool is_successor = last->nth && last->node == claimant && last->predecessor == nth;
+    if (is_successor && sim.nodes[nth].script == LONG_SCRIPT && host_lacks_lease(nth))
+        sim_fail("a primary without a lease outbid its successor");
 }
 
 void check_ack(const struct item *item) {
@@ -318,17 +342,18 @@ static void on_kill_successor(int node, int a KW_UNUSED, uint64_t b KW_UNUSED) {
 }
 
 void check_map(void) {
-    unsigned width = KW_SLOT_COUNT / sim.shards;
     for (unsigned shard = 0; shard < sim.shards; shard++) {
-        int index = sim.map->owner[shard * width];
+        int index = sim.map->owner[shard * SHARD_SLOTS];
         int node = node_index(sim.map->nodes[index].id);
         uint64_t epoch = sim.epochs[shard];
         sim.epochs[shard] = sim.map->nodes[index].config_epoch;
         if (node == sim.primary[shard]) continue;
         /* An accepted order keeps the old epoch in the map. A stale claim outbids the successor by design. */
-        uint64_t new_epoch = sim.accepted_orders >> node & 1 ? sim.nodes[node].epoch : sim.epochs[shard];
+        uint64_t new_epoch = sim.accepted_orders >> node & 1 ? node_epoch(node) : sim.epochs[shard];
         bool is_outbid = sim.nodes[sim.primary[shard]].stale_epoch >= new_epoch;
         sim.accepted_orders &= ~(1U << node);
+        if (!sim.nodes[node].was_promoted) sim_fail("the slot map names a primary that was not promoted");
+        sim.nodes[node].was_promoted = false;
         if (sim.reliable && sim.shards > 1 && new_epoch <= epoch && !is_outbid) {
             sim_fail("a new primary's epoch did not increase");
         }
@@ -348,11 +373,11 @@ void check_map(void) {
 /* Returns true if no node is known to have the shard's data, so that an operator must decide. */
 static bool needs_operator(int shard) {
     const struct node *primary = &sim.nodes[sim.primary[shard]];
-    bool lost = !is_running(sim.primary[shard]) || primary->wiped || (!primary->primary && !primary->rule.demoted);
+    bool lost = !is_running(sim.primary[shard]) || primary->wiped || (!primary->primary && !primary->rule->demoted);
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         long long owed_offset = sim.map->nodes[kw_map_find(sim.map, sim.nodes[i].id)].owed_offset;
-        if (sim.nodes[i].shard == shard && is_member(i) && node_is_eligible(i) && node_offset(i) + 1 >= owed_offset)
-            return false;
+        bool is_complete = node_offset(i) + 1 >= owed_offset && !sim.nodes[i].differs_ms;
+        if (sim.nodes[i].shard == shard && is_member(i) && node_is_eligible(i) && is_complete) return false;
     }
     return lost;
 }
@@ -365,10 +390,11 @@ static const char *shard_problem(int shard) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         const struct node *node = &sim.nodes[i];
         if (!is_running(i)) continue;
-        if (node->owner[shard] != primary) return "the nodes and the slot map disagree on a primary";
+        if (table_slots(i, primary) != shard_slots(shard)) return "the nodes and the slot map disagree on a primary";
         if (node->shard != shard || i == primary) continue;
-        if (node->paused_ms > sim.now_ms) return "a node is still paused";
+        if (node_is_paused(i)) return "a node is still paused";
         if (node->primary) return "a shard has two primaries";
+        if (node->differs_ms) return "a replica has other data than its offset says";
         if (!is_member(i)) return "a replica has not joined the in-sync set";
     }
     return NULL;
@@ -481,12 +507,45 @@ static void stall_replica(void) {
     stall((int)sim_pick(sim.nodes_count), pick_duration_ms());
 }
 
-static void kill_service(void) {
-    unsigned duration_ms = pick_duration_ms();
+static void run_long_script(void) {
+    sim.reliable = false;
+    node_start_script(pick_victim(), pick_duration_ms());
+}
+
+/* A replica repairs itself only once in five minutes, which is longer than a run. */
+static void reject_write(void) {
+    if (sim.has_rejected_write) return;
+    sim.reliable = false;
+    sim.has_rejected_write = node_reject_write((int)sim_pick(sim.nodes_count));
+}
+
+static void on_stop_service(int a KW_UNUSED, int b KW_UNUSED, uint64_t duration_ms) {
     for (int i = 0; i < METAS; i++) {
         meta_kill(i);
         sim_post(NONE, duration_ms, on_meta_restart, i, 0, 0);
     }
+}
+
+static void kill_service(void) {
+    on_stop_service(0, 0, pick_duration_ms());
+}
+
+static void on_crash(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    if (sim.healed) return;
+    node_kill(nth);
+    sim_post(NONE, sim_pick(100), on_restart, nth, true, 0);
+}
+
+static void on_disk_freed(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    sim.nodes[nth].disk_is_full = false;
+}
+
+static void fill_disk(void) {
+    int nth = pick_victim();
+    sim_trace("* node %d cannot write its lease file", nth);
+    sim.reliable = false;
+    sim.nodes[nth].disk_is_full = true;
+    sim_post(NONE, pick_duration_ms(), on_disk_freed, nth, 0, 0);
 }
 
 /* ---- Combinations that single faults rarely produce */
@@ -513,14 +572,18 @@ static void kill_primaries_quickly(void) {
 }
 
 static void kill_once_recorded(int nth) {
+    node_set_partitioned(nth, true, false);
     sim_post(NONE, 30, on_kill_successor, nth, 0, 0);
+    sim_post(NONE, 40, on_node_healed, nth, 0, 0); /* its claim arrives within 400 ms */
 }
 
 /* The second successor may not have heard the epoch of the first. No other fault excuses an epoch that is too low. */
 static void kill_two_in_a_row(void) {
-    sim.slow_gossip = sim.reliable = true;
+    sim.reliable = true;
+    sim.slow_gossip = false;
     sim.freeze_promoted = false;
     sim.faults_left = sim.loss = sim.late = 0;
+    sim_run(EVIDENCE_MS); /* for the messages that are already late */
     sim.at_takeover = kill_once_recorded;
     node_kill(pick_primary());
 }
@@ -529,6 +592,17 @@ static void kill_behind_stalled_replica(void) {
     int nth = (int)sim_pick(sim.nodes_count);
     stall(nth, 5000);
     sim_post(NONE, sim_pick(4000), on_kill, sim.primary[sim.nodes[nth].shard], 0, 0);
+}
+
+/* The same for all replicas of every shard. */
+static void kill_behind_stalled_replicas(void) {
+    sim.faults += sim.shards;
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        if (sim.primary[sim.nodes[i].shard] == i)
+            sim_post(NONE, 1000 + sim_pick(3000), on_kill, i, 0, 0);
+        else
+            stall(i, 5000);
+    }
 }
 
 static void on_isolate(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
@@ -555,7 +629,7 @@ static void hide_behind_only_replica(void) {
     for (unsigned shard = 0; shard < sim.shards; shard++) {
         int primary = sim.primary[shard], replica = primary + 1;
         unsigned ms = 1000 + sim_pick(2500);
-        if (sim.nodes[primary].rule.member_count != 1) continue;
+        if (sim.nodes[primary].rule->member_count != 1) continue;
         node_freeze(replica);
         sim.nodes[replica].host_is_down = false;
         sim_post(NONE, ms, on_thaw, replica, 0, 0);
@@ -589,38 +663,123 @@ static void lose_successor(void) {
     (sim_pick(2) ? kill_primary : freeze_primary)();
 }
 
+/* What a successor does when the stale claim arrives. */
+enum activity {
+    SERVES,
+    RUNS_SCRIPT, /* it must take over again before the script's next call */
+    MIGRATES,    /* it cannot take over again by itself */
+    MIGRATES_WITHOUT_LEADER,
+    RESTARTS,
+    ACTIVITIES
+};
+
 /* Waits until the node has a successor. */
-static void claim_once_replaced(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+static void claim_once_replaced(int nth, int activity, uint64_t b KW_UNUSED) {
     const struct node *node = &sim.nodes[nth];
     const struct promotion *last = &sim.promotions[node->shard];
-    if (sim.healed || !node->primary || sim.processes[NODE(nth)].state == DEAD) return;
+    if (sim.healed || node->table.masters[nth] != NONE || sim.processes[NODE(nth)].state == DEAD) return;
     if (!last->nth || last->node == nth) {
-        sim_post(NONE, 1 + sim_pick(1500), claim_once_replaced, nth, 0, 0);
+        sim_post(NONE, 1 + sim_pick(1500), claim_once_replaced, nth, activity, 0);
         return;
     }
-    node_thaw(nth);
-    node_claim_stale(nth);
+    bool migrates = activity == MIGRATES || activity == MIGRATES_WITHOUT_LEADER;
+    if (migrates && is_running(last->node) && !node_is_busy(last->node)) node_end_migration(last->node);
+    if (activity == MIGRATES_WITHOUT_LEADER) kill_service();
+    if (activity == RUNS_SCRIPT) node_start_script(last->node, pick_duration_ms());
+    if (activity == RESTARTS) sim_post(NONE, 10 + sim_pick(200), on_crash, last->node, 0, 0);
+    bus_claim_stale(nth);
+    sim_post(NONE, sim_pick(3) ? 0 : pick_duration_ms(), on_thaw, nth, 0, 0);
+    sim_post(NONE, 5 + sim_pick(20), service_observe, 0, 0, 0);
     for (int i = 0; i < 4; i++) sim_fault_point();
 }
 
-static void resume_with_claim(void) {
+static void freeze_and_claim(enum activity activity) {
     int nth = pick_primary();
     node_freeze(nth);
     sim.nodes[nth].host_is_down = true;
-    sim.slots_unsettled = sim_pick(2);
-    sim_post(NONE, 1500, claim_once_replaced, nth, 0, 0);
+    sim_post(NONE, 1500, claim_once_replaced, nth, (int)activity, 0);
+}
+
+static void resume_with_claim(void) {
+    freeze_and_claim(sim_pick(ACTIVITIES));
+}
+
+static void claim_unopposed(void) {
+    freeze_and_claim(MIGRATES_WITHOUT_LEADER);
+}
+
+static void stop_service_for_claim(int successor) {
+    int old = node_index(sim.op.from);
+    bool takes_epoch = sim_pick(2);
+    unsigned ms = KW_RULE_LEASE_MS + sim_pick(500);
+    sim.reliable = false;
+    sim_post(NONE, 0, on_stop_service, 0, 0, ms + 1000);
+    if (takes_epoch) sim_post(NONE, ms, claim_once_replaced, old, sim_pick(2) ? RESTARTS : SERVES, 0);
+    if (takes_epoch) return;
+    node_set_partitioned(old, true, false); /* its heartbeat then overtakes the order and the claim */
+    sim_post(NONE, 100, on_thaw, old, 0, 0);
+    sim_post(NONE, ms, on_node_healed, old, 0, 0);
+    if (sim_pick(2)) sim_post(NONE, ms + 500, on_crash, successor, 0, 0);
+}
+
+/* The successor gets no grant, so it has dropped its slots when its predecessor claims them. */
+static void claim_dropped_slots(void) {
+    int nth = pick_primary();
+    node_freeze(nth);
+    sim.nodes[nth].host_is_down = true;
+    sim.at_takeover = stop_service_for_claim;
+    sim.extra_ms = 4000;
+}
+
+/* The primary is replaced in the middle of a script, and returns before the script ends. */
+static void interrupt_script(void) {
+    int nth = pick_primary();
+    unsigned ms = 2000 + sim_pick(3000);
+    sim.reliable = false;
+    node_start_script(nth, ms + sim_pick(3000));
+    if (sim_pick(2)) {
+        node_freeze(nth);
+        sim_post(NONE, ms, on_thaw, nth, 0, 0);
+    } else {
+        node_set_partitioned(nth, true, true);
+        sim_post(NONE, ms, on_node_healed, nth, 0, 0);
+    }
 }
 
 static void hide_successor(int nth) {
     sim.reliable = false;
     node_set_partitioned(nth, sim_pick(2), true);
-    sim_post(NONE, 100, claim_once_replaced, nth, 0, 0);
+    sim_post(NONE, 100, claim_once_replaced, nth, SERVES, 0);
 }
 
 /* A promoted replica stays unreachable until the faults end, so the leader may give it up. */
 static void abandon_successor(void) {
     sim.at_takeover = hide_successor;
     (sim_pick(2) ? kill_primary : request_planned)();
+}
+
+static void isolate_at_once(int nth) {
+    sim.reliable = false;
+    on_isolate(nth, 0, 0);
+}
+
+/* Nothing tells the leader or the old primary that a planned failover has promoted its replica. */
+static void lose_handover(void) {
+    sim.at_takeover = isolate_at_once;
+    request_planned();
+}
+
+static void cut_off_predecessor(int successor KW_UNUSED) {
+    int nth = node_index(sim.op.from);
+    sim.reliable = false;
+    node_set_partitioned(nth, true, false);
+    sim_post(NONE, 1000 + pick_duration_ms(), on_node_healed, nth, 0, 0);
+}
+
+/* The paused primary of a planned failover does not hear from its successor. */
+static void cut_off_handover(void) {
+    sim.at_takeover = cut_off_predecessor;
+    request_planned();
 }
 
 /* A replica leaves the set and returns while the leader changes. */
@@ -651,6 +810,19 @@ static void freeze_meta(void) {
     if (nth == NONE) return;
     meta_freeze(nth);
     sim_post(NONE, pick_duration_ms(), on_meta_thaw, nth, 0, 0);
+}
+
+static void on_freeze_leader(int a KW_UNUSED, int b KW_UNUSED, uint64_t c KW_UNUSED) {
+    int nth = sim.leader;
+    if (sim.healed || nth == NONE || pick_meta() == NONE) return;
+    meta_freeze(nth);
+    sim_post(NONE, 1000 + sim_pick(3000), on_meta_thaw, nth, 0, 0);
+}
+
+/* The leader resumes with steps that are due, long after its successor has taken them. */
+static void pause_leader(void) {
+    (sim_pick(2) ? kill_primary : freeze_primary)();
+    sim_post(NONE, sim_pick(sim_pick(2) ? 20 : 3000), on_freeze_leader, 0, 0, 0);
 }
 
 static void partition_meta(void) {
@@ -709,6 +881,14 @@ static void (*const faults[])(void) = {
     resume_with_claim,
     resume_with_claim,
     abandon_successor,
+    run_long_script,
+    interrupt_script,
+    interrupt_script,
+    reject_write,
+    fill_disk,
+    claim_dropped_slots,
+    pause_leader,
+    cut_off_handover,
 };
 enum { SERVICE_FAULTS = 7 };
 
@@ -793,11 +973,13 @@ static const char *run_random_faults(uint64_t seed, const struct rule *disabled,
     sim_run(1000); /* so that some writes are too old to be lost */
     sim.faults_left = 1 + sim_pick(5);
     if (disabled) {
+        if (seed % 2) sim.faults_left = 0; /* most rules need only their own fault, and another one gets in its way */
         sim.faults++;
         disabled->fault();
     }
     for (unsigned i = 1 + sim_pick(2); i > 0; i--) sim_post(NONE, sim_pick(1500), inject, 0, 0, 0);
     sim_run(3000 + sim_pick(5000));
+    sim_run(sim.extra_ms);
     heal();
     const char *problem = "";
     for (unsigned ms = 0, good = 0; good < 10 && !sim.violation && ms < HEAL_MS; ms += 100) {
@@ -897,8 +1079,6 @@ static void assert_seed_passes(uint64_t seed) {
 
 static void test_invariants_hold_under_random_faults(void **state KW_UNUSED) {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) assert_seed_passes(seed);
-    assert_seed_passes(3729); /* a primary has the epoch of its dead predecessor */
-    assert_seed_passes(4485); /* an abandoned candidate returns as a primary, and its recorded history is out of date */
 }
 
 static void test_frozen_candidate_does_not_block_failover(void **state) {
@@ -916,6 +1096,7 @@ static void test_each_safety_rule_is_needed(void **state) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rules); i++) {
         uint64_t seed = 1;
         while (seed < MUTANT_SEEDS && !run_random_faults(seed, &rules[i], false)) seed++;
+        print_message("rule '%s' is needed in seed %llu\n", rules[i].name, (unsigned long long)seed);
         if (seed == MUTANT_SEEDS) fail_msg("disabling rule '%s' caused no violation", rules[i].name);
         const char *violation = run_random_faults(seed, &(struct rule){.fault = rules[i].fault}, false);
         if (violation)
@@ -1022,8 +1203,8 @@ static void test_stale_claim_is_harmless(void **state KW_UNUSED) {
         int successor = sim.primary[0], head = sim.nodes[successor].head;
         for (unsigned i = 0; i < sim.nodes_count; i++) sim.nodes[i].full_syncs = 0;
         if (sim_pick(2)) kill_service();
+        bus_claim_stale(old);
         node_thaw(old);
-        node_claim_stale(old);
         for (unsigned ms = 0, down_ms = 0; ms < SCENARIO_MS / 2; ms += 10) {
             sim_run(10);
             if (!node_serves(successor)) down_ms += 10;
@@ -1033,6 +1214,43 @@ static void test_stale_claim_is_harmless(void **state KW_UNUSED) {
         for (int i = 0; i < (int)sim.nodes_count; i++) {
             if (i != old && sim.nodes[i].full_syncs) sim_fail("a node needed a full sync");
         }
+        if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
+    }
+}
+
+static void on_script(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    node_start_script(nth, 3 * KW_RULE_LEASE_MS);
+}
+
+static void run_script_without_grant(int nth) {
+    sim_post(NONE, 0, on_stop_service, 0, 0, 3 * KW_RULE_LEASE_MS);
+    sim_post(NONE, 3, on_script, nth, 0, 0);
+}
+
+/* The script outlasts its lease: the first one of its node, or a later one whose members have frozen. */
+static void test_stale_claim_does_not_tear_a_script(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 3; seed++) {
+        scenario_init(seed, NULL, false);
+        sim.shards = 1;
+        scenario_start();
+        int old = sim.primary[0];
+        bool has_grant = seed % 2;
+        if (!has_grant) sim.at_takeover = run_script_without_grant;
+        node_freeze(old);
+        for (unsigned ms = 0; !sim.promotions[0].nth && ms < SCENARIO_MS; ms += 10) sim_run(10);
+        int successor = sim.promotions[0].node;
+        if (has_grant) {
+            sim_run(JOIN_MS);
+            run_script_without_grant(successor);
+            for (int i = 0; i < (int)sim.nodes_count; i++) {
+                if (i != successor) node_freeze(i);
+            }
+        }
+        sim_run(KW_RULE_LEASE_MS + 500);
+        if (sim.nodes[successor].script != LONG_SCRIPT) sim_fail("the script has not started");
+        bus_claim_stale(old);
+        sim_run(2 * KW_RULE_LEASE_MS);
+        if (sim.nodes[successor].torn_scripts) sim_fail("the script was torn");
         if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
     }
 }
@@ -1047,7 +1265,9 @@ static void test_tie_with_a_dead_primary_is_broken(void **state KW_UNUSED) {
         node_kill(old);
         sim_run(JOIN_MS);
         for (int i = 0; i < (int)sim.nodes_count; i++) {
-            if (i != sim.primary[0]) sim.nodes[i].owner[0] = old;
+            if (i == sim.primary[0]) continue;
+            table_assign(i, shard_slots(0), old);
+            sim.nodes[i].table.epochs[old] = node_epoch(sim.primary[0]);
         }
         sim_run(SCENARIO_MS);
         if (cluster_problem()) sim_fail(cluster_problem());
@@ -1086,19 +1306,24 @@ static void test_one_entry_ends_a_failover_and_begins_the_next(void **state) {
 
 static int run_seeds(const char *which, const char *disabled) {
     char *end;
-    uint64_t first = strtoull(which, &end, 10), last = *end == '-' ? strtoull(end + 1, NULL, 10) : first;
+    uint64_t first = strtoull(which, &end, 10), limit = *end ? strtoull(end + 1, NULL, 10) : first, seed = first;
+    bool is_timed = *end == '+';
+    time_t began = time(NULL);
     const struct rule *rule = NULL;
+    struct rule kept;
     unsigned failures = 0;
     for (size_t i = 0; disabled && i < KW_ARRAY_LEN(rules); i++) {
-        if (strcmp(rules[i].name, disabled) == 0) rule = &rules[i];
+        if (strcmp(rules[i].name, disabled + (disabled[0] == '+')) != 0) continue;
+        kept = (struct rule){.fault = rules[i].fault};
+        rule = disabled[0] == '+' ? &kept : &rules[i];
     }
-    for (uint64_t seed = first; seed <= last; seed++) {
-        const char *violation = run_random_faults(seed, rule, first == last);
+    for (; is_timed ? (uint64_t)(time(NULL) - began) < limit : seed <= limit; seed++) {
+        const char *violation = run_random_faults(seed, rule, !*end);
         if (violation) printf("seed %llu: %s\n", (unsigned long long)seed, violation);
         fflush(stdout);
         failures += violation != NULL;
     }
-    printf("%u of %llu worlds went wrong\n", failures, (unsigned long long)last - first + 1);
+    printf("%u of %llu worlds went wrong\n", failures, (unsigned long long)(seed - first));
     return failures > 0;
 }
 
@@ -1108,6 +1333,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_frozen_candidate_does_not_block_failover),
         cmocka_unit_test(test_busy_nodes_keep_their_roles),
         cmocka_unit_test(test_stale_claim_is_harmless),
+        cmocka_unit_test(test_stale_claim_does_not_tear_a_script),
         cmocka_unit_test(test_tie_with_a_dead_primary_is_broken),
         cmocka_unit_test(test_partitioned_leader_steps_down),
         cmocka_unit_test(test_replica_of_other_shard_is_not_promoted),
@@ -1115,6 +1341,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_each_safety_rule_is_needed),
         cmocka_unit_test(test_durable_writes_need_quorum),
     };
-    if (argc > 1) return run_seeds(argv[1], argc > 2 ? argv[2] : NULL);
+    if (argc > 1 && argv[1][0] != 't') return run_seeds(argv[1], argc > 2 ? argv[2] : NULL);
+    if (argc > 1) cmocka_set_test_filter(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -11,11 +11,10 @@ static event_fn write_next;
 
 static void refresh_owner(struct proxy *proxy, int shard) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
-        const struct node *node = &sim.nodes[i];
-        if (sim.processes[NODE(i)].state != RUNNING || node->owner_epoch[shard] <= proxy->epoch[shard]) continue;
-        if (proxy->replaced >> node->owner[shard] & 1) continue;
-        proxy->owner[shard] = node->owner[shard];
-        proxy->epoch[shard] = node->owner_epoch[shard];
+        if (sim.processes[NODE(i)].state != RUNNING || table_owner_epoch(i, shard) <= proxy->epoch[shard]) continue;
+        if (proxy->replaced >> table_owner(i, shard) & 1) continue;
+        proxy->owner[shard] = table_owner(i, shard);
+        proxy->epoch[shard] = table_owner_epoch(i, shard);
     }
 }
 

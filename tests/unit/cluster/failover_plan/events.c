@@ -69,7 +69,7 @@ void sim_run(uint64_t duration_ms) {
     if (!sim.violation) sim.now_ms = until;
 }
 
-void sim_thaw(int process, event_fn *late, unsigned late_ms) {
+void sim_thaw(int process) {
     unsigned left = 0;
     sim.processes[process].state = RUNNING;
     for (unsigned i = 0; i < deferred_count; i++) {
@@ -78,7 +78,7 @@ void sim_thaw(int process, event_fn *late, unsigned late_ms) {
             deferred[left++] = event;
             continue;
         }
-        event.due_ms = sim.now_ms + (event.fn == late ? late_ms : 0);
+        event.due_ms = sim.now_ms;
         event.nth = ++sim.count;
         push(&event);
     }

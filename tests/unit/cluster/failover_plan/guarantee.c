@@ -24,7 +24,7 @@ void check_fence(int nth) {
 
 /* A restarted primary has no members, but no lease either. */
 void check_members(int shard) {
-    const kw_lease_rule *rule = &sim.nodes[sim.primary[shard]].rule;
+    const kw_lease_rule *rule = sim.nodes[sim.primary[shard]].rule;
     if (rule->replica || !rule->started || sim.guarantees[shard].forced) return;
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         bool listed = sim.nodes[i].shard != shard || !is_member(i);
@@ -56,7 +56,7 @@ void check_write(int nth) {
     struct guarantee *guarantee = &sim.guarantees[node->shard];
     const struct item *last = &sim.items[guarantee->last_write];
     check_exclusion(nth);
-    uint64_t term = kw_rule_leads(&node->rule) ? node->rule.order.term : 0; /* 0 while it steps down */
+    uint64_t term = kw_rule_leads(node->rule) ? node->rule->order.term : 0; /* 0 while it steps down */
     bool same_term = term && guarantee->last_term == term;
     if (same_term && last->node != nth) sim_fail("two primaries ran writes in one term");
     if (same_term && guarantee->last_run == sim.processes[NODE(nth)].run &&
@@ -69,6 +69,9 @@ void check_write(int nth) {
         if (item->replid != last->replid) last = item;
         if (last->running_ms - item->running_ms > LOSS_MAX_MS) sim_fail("a write older than two seconds was lost");
     }
+    if (sim.items[node->head].lacks_keys && !guarantee->forced && !guarantee->wiped)
+        sim_fail("a primary serves slots whose keys were deleted");
+    sim.items[node->head].lacks_keys = false;
     guarantee->last_write = node->head;
     guarantee->last_term = term;
     guarantee->last_run = sim.processes[NODE(nth)].run;

@@ -1,17 +1,19 @@
 /*
- * A model of the Redis nodes' failover behavior, as observed in Redis 7.0.
+ * A model of the Redis nodes: their data, replication, pauses, long scripts and restarts. bus.c has their node tables,
+ * server.c their commands, and host.c their module.
  *
- * On TAKEOVER, a replica unilaterally takes an epoch above all that it knows. The other nodes learn of it within
- * milliseconds, follow it and resynchronize. A frozen node learns of it only after serving the requests in its sockets.
- * Paused writes run when the pause ends, and a demoted node applies nothing until then. Every node has an
- * append-only file, so a restart loses the replication ID, and either all of the data or none of it.
+ * The data is a history of items, and the set of slots that have keys. Paused writes run when the pause ends, and a
+ * demoted node applies nothing until then. Every node has an append-only file, so a restart loses the replication ID,
+ * and either all of the data or none of it.
  */
 #include <stdio.h>
 #include <string.h>
 
 #include "sim_events.h"
 
-enum { PAUSED_MS = KW_FAILOVER_HOLD_MS, REJOIN_MS = 2000 };
+enum { REJOIN_MS = 2000, CRON_MS = 100 };
+
+#define COMMAND(...) ((const char *[]){__VA_ARGS__, NULL})
 
 static struct node *node_at(int nth) {
     return &sim.nodes[nth];
@@ -21,19 +23,50 @@ static enum process_state state_of(int nth) {
     return sim.processes[NODE(nth)].state;
 }
 
-/* ---- Replication */
+uint64_t node_clock_ms(int nth) {
+    return sim.now_ms + (uint64_t)nth * 12345;
+}
+
+uint64_t node_running_ms(int nth) {
+    return (state_of(nth) == FROZEN ? node_at(nth)->stopped_ms : sim.now_ms) - node_at(nth)->frozen_ms;
+}
+
+uint64_t node_epoch(int nth) {
+    return node_at(nth)->table.epochs[nth];
+}
+
+bool node_is_busy(int nth) {
+    return node_at(nth)->loading || node_at(nth)->script != NO_SCRIPT;
+}
+
+bool node_is_paused(int nth) {
+    return node_at(nth)->paused_ms > sim.now_ms;
+}
+
+bool nodes_are_connected(int one, int other) {
+    return node_at(one)->cut_off == node_at(other)->cut_off;
+}
+
+/* ---- Data */
 
 static int item_new(int before, int node) {
-    int nth = sim.item_count;
-    if (nth == ITEMS_MAX) return before;
+    int nth = sim.item_count++;
+    KW_ASSERT(nth < ITEMS_MAX);
     sim.items[nth] = (struct item){.before = before,
                                    .offset = before < 0 ? 0 : sim.items[before].offset + 1,
+                                   .filled = before < 0 ? 0 : sim.items[before].filled,
+                                   .lacks_keys = before >= 0 && sim.items[before].lacks_keys,
                                    .node = node,
                                    .replid = node_at(node)->replid,
                                    .at_ms = sim.now_ms,
-                                   .running_ms = sim.now_ms - node_at(node)->frozen_ms,
+                                   .running_ms = node_running_ms(node),
                                    .nth = ++sim.count};
-    return sim.item_count++;
+    return nth;
+}
+
+static struct item *append(int nth) {
+    node_at(nth)->head = item_new(node_at(nth)->head, nth);
+    return &sim.items[node_at(nth)->head];
 }
 
 bool history_contains(int item, int head) {
@@ -41,9 +74,24 @@ bool history_contains(int item, int head) {
     return head == item;
 }
 
-bool nodes_are_connected(int one, int other) {
-    return node_at(one)->cut_off == node_at(other)->cut_off;
+static void remove_keys(int nth, slot_mask slots) {
+    struct item *item = append(nth);
+    item->lacks_keys |= (item->filled & slots) != 0;
+    item->filled &= ~slots;
 }
+
+void node_delete_keys(int nth, slot_mask slots) {
+    if (!(sim.items[node_at(nth)->head].filled & slots)) return;
+    sim_trace("  node %d deletes the keys of slots %#x", nth, slots);
+    remove_keys(nth, slots);
+}
+
+void node_flush(int nth) {
+    sim_trace("  node %d is flushed", nth);
+    remove_keys(nth, ~0U);
+}
+
+/* ---- Replication */
 
 /* A replica that has not synced since its restart has no offset. */
 unsigned node_offset(int nth) {
@@ -55,364 +103,328 @@ unsigned node_replid(int nth) {
     return node_at(nth)->misdirected ? UINT16_MAX : node_at(nth)->replid;
 }
 
-static void forget_history(int nth) {
+void node_forget_history(int nth) {
     node_at(nth)->replid = ++sim.replids;
     node_at(nth)->replid2 = 0;
 }
 
+static bool is_replica_of(int nth, int master) {
+    return !node_at(nth)->primary && node_at(nth)->master == master;
+}
+
+unsigned node_count_replicas(int nth) {
+    unsigned count = 0;
+    for (int i = 0; i < (int)sim.nodes_count; i++) count += is_replica_of(i, nth) && node_at(i)->linked;
+    return count;
+}
+
+static bool receives_stream(int nth) {
+    const struct node *node = node_at(nth);
+    return node->linked && state_of(nth) == RUNNING && !node_is_paused(nth) && !node->stalled &&
+           nodes_are_connected(nth, node->master);
+}
+
 void node_catch_up(int nth) {
     struct node *node = node_at(nth);
-    if (node->primary || !node->linked || state_of(nth) != RUNNING || node->paused_ms > sim.now_ms) return;
-    if (node->stalled || !nodes_are_connected(nth, node->master)) return;
+    if (!receives_stream(nth)) return;
     int head = node_at(node->master)->head;
     while (head > node->head && sim.items[head].at_ms + node->lag_ms > sim.now_ms) head = sim.items[head].before;
     node->head = head;
 }
 
+bool node_reject_write(int nth) {
+    struct node *node = node_at(nth);
+    if (!receives_stream(nth) || state_of(node->master) != RUNNING) return false;
+    sim_trace("* node %d rejects a write of its primary", nth);
+    sim.guarantees[node->shard].disturbed = true;
+    node->rejected_writes++;
+    node->differs_ms = sim.now_ms;
+    if (sim_pick(2)) (void)server_accepts(nth, true, COMMAND("CONFIG", "RESETSTAT"));
+    if (sim_pick(2) && server_accepts(nth, false, COMMAND("REPLCONF", "GETACK", "*")))
+        sim_fail("a replica confirmed a write that it had rejected");
+    (void)server_accepts(nth, true, COMMAND("CONFIG", "GET", "port")); /* a crash before this would hide the error */
+    return true;
+}
+
 static event_fn link_up;
 
+static void connect_in(int nth, unsigned ms) {
+    sim_post(NODE(nth), ms, link_up, nth, 0, ++node_at(nth)->attempt);
+}
+
+static void set_linked(int nth, bool linked) {
+    node_at(nth)->linked = linked;
+    host_fire(nth, RM_EVENT_PRIMARY_LINK, linked ? RM_LINK_UP : !RM_LINK_UP);
+}
+
+/* A load that has begun is not interrupted, because the snapshot is on the replica's disk. */
 static void unlink_replica(int nth) {
     struct node *node = node_at(nth);
     node_catch_up(nth);
-    if (node->linked) node->link_down_ms = sim.now_ms;
-    node->linked = node->syncing = node->loading = false;
+    node->syncing = false;
+    node->attempt++;
+    if (!node->linked) return;
+    node->link_down_ms = sim.now_ms;
+    node->link_replid = node->replid;
+    set_linked(nth, false);
 }
 
 /* Disconnects the node's replicas, which then try to reconnect. */
 static void disconnect_replicas(int master) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (node_at(i)->primary || node_at(i)->master != master || i == master) continue;
-        if (!node_at(i)->linked && !node_at(i)->syncing) continue;
+        if (!is_replica_of(i, master) || (!node_at(i)->linked && !node_at(i)->syncing)) continue;
         unlink_replica(i);
-        sim_post(NODE(i), 2 + sim_pick(1000), link_up, i, 0, 0);
+        connect_in(i, 2 + sim_pick(1000));
     }
 }
 
-static void sync_done(int nth, int master, uint64_t began) {
+static void on_loaded(int nth, int a KW_UNUSED, uint64_t attempt) {
     struct node *node = node_at(nth);
-    if (node->primary || node->master != master || !node->syncing || node->link_down_ms != began) return;
-    if (state_of(master) == DEAD || !nodes_are_connected(nth, master)) {
+    node->loading = node->wiped = node->restarted = false;
+    node->differs_ms = 0;
+    host_fire(nth, RM_EVENT_LOADING, RM_LOADING_ENDED);
+    node->syncing = false;
+    if (attempt == node->attempt) set_linked(nth, true);
+    if (attempt != node->attempt) node->link_down_ms = sim.now_ms;
+    host_sleep(nth);
+}
+
+static void on_transferred(int nth, int a KW_UNUSED, uint64_t attempt) {
+    struct node *node = node_at(nth);
+    if (attempt != node->attempt) return;
+    if (state_of(node->master) == DEAD || !nodes_are_connected(nth, node->master) || node_is_busy(nth)) {
         unlink_replica(nth);
-        sim_post(NODE(nth), sim_pick(1000), link_up, nth, 0, 0);
+        connect_in(nth, sim_pick(1000));
         return;
     }
-    if (!node->loading) {
-        node->loading = true;
-        sim_post(NODE(nth), 1 + sim_pick(30), sync_done, nth, master, began);
-        return;
-    }
-    node->syncing = node->loading = node->wiped = node->restarted = false;
-    node->head = node_at(master)->head;
-    node->replid = node_at(master)->replid;
+    sim_trace("  node %d copies node %d", nth, node->master);
+    host_wake(nth);
+    node->loading = true;
+    host_fire(nth, RM_EVENT_LOADING, RM_LOADING_FROM_PRIMARY);
+    node->head = node_at(node->master)->head;
+    node->replid = node->link_replid = node_at(node->master)->replid;
     node->replid2 = 0;
-    node->linked = true;
-    lease_on_link_up(nth);
+    sim_post(NODE(nth), 1 + sim_pick(30), on_loaded, nth, 0, attempt);
 }
 
 /* The primary may wait for other replicas before a full sync. The replica keeps its old data until then. */
-static void sync_begin(int nth, int master, uint64_t began) {
+static void begin_transfer(int nth, int replid, uint64_t attempt) {
     struct node *node = node_at(nth);
-    if (node->primary || node->master != master || node->linked || node->syncing || node->link_down_ms != began) return;
-    if (state_of(master) == DEAD || !node_at(master)->primary || node_at(master)->replid != node->sync_replid) {
-        sim_post(NODE(nth), sim_pick(1000), link_up, nth, 0, 0);
+    const struct node *master = node_at(node->master);
+    if (attempt != node->attempt) return;
+    if (state_of(node->master) == DEAD || !master->primary || master->replid != (unsigned)replid) {
+        connect_in(nth, sim_pick(1000));
         return;
     }
     node->syncing = true;
     node->full_syncs++;
-    sim_post(NODE(nth), 50 + sim_pick(400), sync_done, nth, master, began);
+    sim_post(NODE(nth), 50 + sim_pick(400), on_transferred, nth, 0, attempt);
 }
 
-static void link_up(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+/* Sends the replica's handshake through its primary's filter. The mutations ignore a rejection. */
+static bool shakes_hands(int nth) {
+    const struct node *node = node_at(nth);
+    char replid[KW_TOPO_ID_LEN + 1];
+    memcpy(replid, server_id(node->link_replid), sizeof(replid));
+    host_wake(node->master);
+    bool is_wanted = server_accepts(node->master, true, COMMAND("REPLCONF", "ip-address", node->announced_ip));
+    bool is_allowed = is_wanted && server_accepts(node->master, true, COMMAND("PSYNC", replid, "1"));
+    host_sleep(node->master);
+    return is_wanted ? is_allowed || sim.defect == COPIES_FENCED : sim.defect == COPIES_CLAIMANT;
+}
+
+/* Returns true if the replication stream would turn the replica's data into that of its primary. */
+static bool stream_is_complete(int nth) {
+    int head = node_at(node_at(nth)->master)->head;
+    while (head > node_at(nth)->head && !sim.items[head].is_unreplicated) head = sim.items[head].before;
+    return head == node_at(nth)->head;
+}
+
+static void link_up(int nth, int a KW_UNUSED, uint64_t attempt) {
     struct node *node = node_at(nth);
+    if (attempt != node->attempt) return;
     const struct node *master = node_at(node->master);
-    if (node->primary || node->linked || node->syncing) return;
-    bool continues = node->replid == master->replid ||
-                     (node->replid == master->replid2 && sim.items[node->head].offset < master->second_offset);
-    if (state_of(node->master) != RUNNING || !master->primary || node->paused_ms > sim.now_ms ||
-        !nodes_are_connected(nth, node->master) || !lease_allows_copy(nth)) {
-        sim_post(NODE(nth), 5 + sim_pick(300), link_up, nth, 0, 0);
-    } else if (continues) {
-        if (node->replid != master->replid) node->replid2 = node->replid;
-        node->replid = master->replid;
-        node->linked = true;
-        lease_on_link_up(nth);
-    } else {
-        node->sync_replid = master->replid;
-        sim_post(NODE(nth), sim_pick(sim_pick(4) ? 100 : 5000), sync_begin, nth, node->master, node->link_down_ms);
+    bool is_reachable = state_of(node->master) == RUNNING && master->primary && nodes_are_connected(nth, node->master);
+    if (!is_reachable || node_is_paused(nth) || node_is_busy(nth) || !shakes_hands(nth)) {
+        connect_in(nth, 5 + sim_pick(300));
+        return;
     }
-}
-
-/* ---- Cluster bus */
-
-static event_fn on_gossip;
-
-static void send_gossip(int to, int nth, int shard, uint64_t in_ms) {
-    const struct node *node = node_at(nth);
-    if (nodes_are_connected(nth, to) && node->owner_epoch[shard])
-        sim_post(NODE(to), in_ms, on_gossip, to, shard | node->owner[shard] << 8 | nth << 16, node->owner_epoch[shard]);
-}
-
-static void broadcast_gossip(int nth) {
-    for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (i != nth)
-            send_gossip(i, nth, node_at(nth)->shard,
-                        sim_chance(sim.slow_gossip ? 900 : 20) ? sim_pick(400) : 1 + sim_pick(7));
+    unsigned offset = sim.items[node->head].offset;
+    bool continues = (node->link_replid == master->replid && offset <= node_offset(node->master)) ||
+                     (node->link_replid == master->replid2 && offset < master->second_offset);
+    if (!continues) {
+        sim_post(NODE(nth), sim_pick(sim_pick(4) ? 100 : 5000), begin_transfer, nth, (int)master->replid, attempt);
+        return;
     }
+    sim_trace("  node %d continues from node %d", nth, node->master);
+    if (!stream_is_complete(nth) && !node->differs_ms) node->differs_ms = sim.now_ms;
+    if (node->link_replid != master->replid) node->replid2 = node->link_replid;
+    node->replid = master->replid;
+    host_wake(nth);
+    set_linked(nth, true);
+    host_sleep(nth);
 }
 
-static void claim(int nth, uint64_t epoch) {
+/* replicationSetMaster() */
+void node_replicate(int nth, int master) {
     struct node *node = node_at(nth);
-    node->epoch = node->current_epoch = node->owner_epoch[node->shard] = epoch;
-    node->owner[node->shard] = nth;
-    broadcast_gossip(nth);
-}
-
-void node_claim_stale(int nth) {
-    struct node *node = node_at(nth);
-    uint64_t epoch = 0;
-    for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (node_at(i)->current_epoch > epoch) epoch = node_at(i)->current_epoch;
-    }
-    sim_trace("* node %d makes a stale claim, epoch %llu", nth, (unsigned long long)epoch + 1);
-    node->dropped = false;
-    node->evades_fence = sim_pick(2);
-    node->stale_epoch = epoch + 1;
-    claim(nth, epoch + 1);
-}
-
-bool node_has_slots(int nth) {
-    const struct node *node = node_at(nth);
-    return node->primary && node->owner[node->shard] == nth && !node->dropped;
-}
-
-/* The slots are then unassigned in the node's own view, so that any claim wins them. */
-void node_drop_slots(int nth) {
-    struct node *node = node_at(nth);
-    if (!node_has_slots(nth)) return;
-    sim_trace("  node %d drops its slots", nth);
-    node->dropped = true;
-    node->owner_epoch[node->shard] = 0;
-}
-
-void node_restore_slots(int nth) {
-    struct node *node = node_at(nth);
-    node->dropped = false;
-    if (!node->primary || node->owner_epoch[node->shard] >= node->epoch) return;
-    node->owner[node->shard] = nth;
-    node->owner_epoch[node->shard] = node->epoch;
-}
-
-/* Resolves an epoch collision: the primary with the smaller ID takes a new epoch. */
-static void resolve_collision(int nth, int a KW_UNUSED, uint64_t epoch) {
-    struct node *node = node_at(nth);
-    lease_enforce(nth);
-    if (!node->primary || node->epoch != epoch) return;
-    node->epoch = ++node->current_epoch;
-    lease_enforce(nth);
-    if (node_has_slots(nth)) claim(nth, node->epoch);
-}
-
-void node_follow(int nth, int master) {
-    struct node *node = node_at(nth);
+    sim_trace("  node %d follows %d", nth, master);
+    unlink_replica(nth);
     if (node->primary) {
         disconnect_replicas(nth);
         node->link_down_ms = 0;
-        sim_trace("  node %d follows %d", nth, master);
-    } else {
-        unlink_replica(nth);
+        node->link_replid = node->replid;
     }
-    node->primary = node->evades_fence = false;
+    node->primary = false;
     node->master = master;
-    lease_change_role(nth);
-    sim_post(NODE(nth), 2 + sim_pick(6), link_up, nth, 0, 0);
+    host_fire(nth, RM_EVENT_ROLE, 0);
+    connect_in(nth, 2 + sim_pick(6));
 }
 
-static void on_gossip(int nth, int message, uint64_t epoch) {
+/* replicationUnsetMaster() */
+void node_stop_replicating(int nth) {
     struct node *node = node_at(nth);
-    int shard = message & 0xff, owner = message >> 8 & 0xff, sender = message >> 16;
-    lease_enforce(nth);
-    if (epoch > node->current_epoch) node->current_epoch = epoch;
-    if (node->primary && owner != nth && epoch == node->epoch && strcmp(node->id, node_at(owner)->id) < 0) {
-        sim_post(NODE(nth), shard == node->shard ? 900 + sim_pick(3000) : sim_pick(1000), resolve_collision, nth, 0,
-                 epoch);
-    }
-    /* Other nodes correct only a node that claims slots. */
-    bool slotless = shard == node->shard && node->primary && !node_has_slots(nth);
-    /* A node that has become a replica no longer defends its claim. */
-    bool wins_tie = epoch == node->owner_epoch[shard] && node_has_slots(owner) && !node_at(node->owner[shard])->primary;
-    if ((epoch <= node->owner_epoch[shard] && !wins_tie) || (slotless && sender != owner)) return;
-    node->owner[shard] = owner;
-    node->owner_epoch[shard] = epoch;
-    if (shard != node->shard || owner == nth || slotless) return;
-    node->epoch = epoch;
-    if (node->primary || node->master != owner) node_follow(nth, owner);
+    if (node->primary) return;
+    unlink_replica(nth);
+    node->primary = true;
+    node->replid2 = node->replid;
+    node->replid = ++sim.replids;
+    node->second_offset = sim.items[node->head].offset + 1;
+    host_fire(nth, RM_EVENT_ROLE, 0);
 }
 
-/* Periodically exchanges slot ownership between each node and a random peer. */
-static void gossip(int a KW_UNUSED, int b KW_UNUSED, uint64_t c KW_UNUSED) {
-    for (int i = 0; i < (int)sim.nodes_count; i++) {
-        int peer = (int)sim_pick(sim.nodes_count);
-        if (peer == i || state_of(i) != RUNNING || state_of(peer) != RUNNING) continue;
-        if (nodes_are_connected(i, peer) && node_at(peer)->bumped_epoch > node_at(i)->current_epoch)
-            node_at(i)->current_epoch = node_at(peer)->bumped_epoch;
-        for (int shard = 0; shard < (int)sim.shards; shard++) {
-            bool same = node_at(peer)->owner[shard] == node_at(i)->owner[shard];
-            uint64_t peer_epoch = node_at(peer)->owner_epoch[shard], known = node_at(i)->owner_epoch[shard];
-            if (peer_epoch > known || (peer_epoch == known && !same)) send_gossip(i, peer, shard, 1);
-        }
-    }
-    sim_post(NONE, 500, gossip, 0, 0, 0);
+/* Runs once per second. The clients of every other shard wait for the replicas. */
+static void exchange_acknowledgments(int nth) {
+    struct node *node = node_at(nth);
+    char offset[24];
+    if (node->primary && !node_is_paused(nth) && sim_pick(4) == 0) (void)append(nth); /* a replication PING */
+    if (node->primary && node->shard % 2 == 0) (void)server_accepts(nth, true, COMMAND("WAIT"));
+    if (!receives_stream(nth) || state_of(node->master) != RUNNING) return;
+    snprintf(offset, sizeof(offset), "%u", node_offset(nth));
+    host_wake(node->master);
+    (void)server_accepts(node->master, true, COMMAND("REPLCONF", "ACK", offset));
+    host_sleep(node->master);
 }
 
-/* ---- Commands from clients and the leader */
+/* serverCron() */
+static void on_cron(int nth, int a KW_UNUSED, uint64_t count) {
+    struct node *node = node_at(nth);
+    sim_post(NODE(nth), CRON_MS, on_cron, nth, 0, count + 1);
+    if (node_is_busy(nth)) return;
+    host_wake(nth);
+    if (count % (1000 / CRON_MS) == 0) exchange_acknowledgments(nth);
+    bus_tick(nth);
+    if (node->primary && node->table.masters[nth] != NONE) node_replicate(nth, node->table.masters[nth]);
+    host_fire(nth, RM_EVENT_CRON, 0);
+    host_sleep(nth);
+}
 
-static bool accepts_writes(int nth) {
-    return node_has_slots(nth) && sim.now_ms >= node_at(nth)->serves_ms && !lease_is_missing(nth);
+/* ---- Clients */
+
+bool node_has_slots(int nth) {
+    return node_at(nth)->primary && table_slots(nth, nth);
 }
 
 bool node_serves(int nth) {
-    return state_of(nth) != DEAD && accepts_writes(nth) && node_at(nth)->paused_ms <= sim.now_ms;
+    return state_of(nth) != DEAD && node_has_slots(nth) && sim.now_ms >= node_at(nth)->serves_ms &&
+           !host_lacks_lease(nth) && !node_is_paused(nth);
 }
 
-void node_write(int nth, int proxy, uint64_t link) {
+static bool has_slot(int nth, unsigned slot) {
+    const struct node *node = node_at(nth);
+    return node->primary && node->table.owners[slot] == nth && sim.now_ms >= node->serves_ms;
+}
+
+static unsigned pick_slot(int nth) {
+    return (unsigned)node_at(nth)->shard * SHARD_SLOTS + sim_pick(SHARD_SLOTS);
+}
+
+static void write_slot(int nth, unsigned slot) {
+    struct item *item = append(nth);
+    item->write = true;
+    item->filled |= 1U << slot;
+}
+
+/* Runs a write that has passed the filter. */
+static void run_write(int nth, int proxy, uint64_t link) {
     struct node *node = node_at(nth);
-    lease_enforce(nth);
-    if (!accepts_writes(nth)) {
+    unsigned slot = pick_slot(nth);
+    if (!has_slot(nth, slot) || node_is_busy(nth)) {
         sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth | 1 << 16, link);
-    } else if (node->paused_ms > sim.now_ms) {
+    } else if (node_is_paused(nth)) {
         node->held[proxy] = link;
     } else {
-        node->head = item_new(node->head, nth);
-        sim.items[node->head].write = true;
+        write_slot(nth, slot);
+        if (host_lacks_lease(nth)) sim_fail("a primary ran a write without a lease");
         check_write(nth);
         sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth, link | (uint64_t)node->head << 32);
     }
 }
 
+void node_write(int nth, int proxy, uint64_t link) {
+    host_wake(nth);
+    if (server_accepts(nth, true, COMMAND("SET")))
+        run_write(nth, proxy, link);
+    else
+        sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth | 1 << 16, link);
+    host_sleep(nth);
+}
+
+/* The server replicates a script's writes at its end, and only if it is a primary then. */
+static void end_script(int nth, int slot, uint64_t b KW_UNUSED) {
+    struct node *node = node_at(nth);
+    bool is_complete = server_accepts(nth, false, COMMAND("SET")) && has_slot(nth, (unsigned)slot);
+    sim_trace("  node %d ends its long script%s", nth, is_complete ? "" : ", which is torn");
+    node->torn_scripts += !is_complete;
+    node->script = NO_SCRIPT;
+    write_slot(nth, (unsigned)slot);
+    if (!node->primary) {
+        sim.items[node->head].is_unreplicated = true;
+        sim.items[node->head].offset--;
+    }
+    if (node_serves(nth)) check_write(nth);
+    host_sleep(nth);
+}
+
+void node_start_script(int nth, unsigned duration_ms) {
+    unsigned slot = pick_slot(nth);
+    if (state_of(nth) != RUNNING) return;
+    host_wake(nth);
+    if (!server_accepts(nth, true, COMMAND("SET")) || !has_slot(nth, slot) || node_is_paused(nth)) return;
+    sim_trace("* node %d starts a long script", nth);
+    sim.guarantees[node_at(nth)->shard].disturbed = true;
+    node_at(nth)->script = LONG_SCRIPT;
+    sim_post(NODE(nth), duration_ms, end_script, nth, (int)slot, 0);
+}
+
+void node_end_migration(int nth) {
+    (void)server_accepts(nth, true, COMMAND("CLUSTER", "SETSLOT", "0", "STABLE"));
+}
+
 static void release(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     struct node *node = node_at(nth);
-    if (node->paused_ms > sim.now_ms) return;
+    host_wake(nth);
+    if (node_is_paused(nth)) return;
     for (int proxy = 0; proxy < PROXIES; proxy++) {
         uint64_t link = node->held[proxy];
         node->held[proxy] = 0;
-        if (link) node_write(nth, proxy, link);
+        if (link) (sim.is_recent_server ? run_write : node_write)(nth, proxy, link); /* only 7.0 filters it again */
     }
+    host_sleep(nth);
+    service_resume_commands(nth);
 }
 
-const char *node_take_over(int nth) {
+void node_pause(int nth, uint64_t duration_ms, bool pauses_all) {
     struct node *node = node_at(nth);
-    if (node->primary) return "ERR You should send CLUSTER FAILOVER to a replica";
-    if (node->loading) return "LOADING Redis is loading the dataset in memory";
-    bool repeats = node->rule.demoted;
-    if (!kw_rule_may_take_over(&node->rule) || (repeats && sim.defect == STAYS_DEMOTED))
-        return "ERR Keyway manages the roles in this shard";
-    node_catch_up(nth);
-    if (!repeats) check_takeover(nth);
-    unlink_replica(nth);
-    node->primary = true;
-    node->serves_ms = 0;
-    node->replid2 = node->replid;
-    node->replid = ++sim.replids;
-    node->second_offset = sim.items[node->head].offset + 1;
-    sim.guarantees[node->shard].disturbed = true;
-    lease_change_role(nth);
-    claim(nth, node->current_epoch + (node->bumped_epoch != node->current_epoch));
-    node->bumped_epoch = 0;
-    if (!repeats) sim.promotions[node->shard] = (struct promotion){nth, node->head, ++sim.count, sim.op.reason};
-    sim_trace("  node %d %s, epoch %llu, offset %u", nth, repeats ? "takes over again" : "is promoted",
-              (unsigned long long)node->epoch, sim.items[node->head].offset);
-    check_exclusion(nth);
-    return NULL;
+    node->pauses_all = pauses_all || (node->pauses_all && node_is_paused(nth));
+    node->pauses++;
+    if (node->paused_ms < sim.now_ms + duration_ms) node->paused_ms = sim.now_ms + duration_ms;
+    sim_post(NODE(nth), duration_ms, release, nth, 0, 0);
 }
 
-static const char *rejoin(int nth, int successor) {
-    struct node *node = node_at(nth);
-    if (!node->primary || node_has_slots(nth)) return "ERR it is no primary without slots";
-    bool obeys = !node->rule.order.term || node_index(node->rule.order.primary.bytes) == successor;
-    if (obeys) node_follow(nth, successor);
-    disconnect_replicas(nth);
-    forget_history(nth);
-    node->head = item_new(-1, nth); /* the script flushes the node first */
-    return obeys ? NULL : "ERR Keyway manages the roles in this shard";
-}
-
-static const char *leave_history(int nth, uint64_t replid) {
-    struct node *node = node_at(nth);
-    if (node->primary || replid != node_replid(nth)) return "ERR PSYNC FAILOVER replid must match my replid";
-    unlink_replica(nth);
-    forget_history(nth);
-    sim_post(NODE(nth), sim_pick(1000), link_up, nth, 0, 0);
-    return "ERR value is not an integer or out of range";
-}
-
-/* BUMPEPOCH has no effect on a node that knows of no higher epoch, and is not broadcast immediately. */
-static void bump(int nth) {
-    struct node *node = node_at(nth);
-    if (!node->primary && node->bumped_epoch != node->current_epoch) node->bumped_epoch = ++node->current_epoch;
-    bool highest = true;
-    for (int shard = 0; shard < (int)sim.shards; shard++) highest = highest && node->owner_epoch[shard] <= node->epoch;
-    if (highest || !node->primary) return;
-    node->epoch = ++node->current_epoch;
-    lease_enforce(nth);
-    if (node_has_slots(nth)) node->owner_epoch[node->shard] = node->epoch;
-}
-
-/* Returns true if BUMPEPOCH had no effect. */
-static bool reclaim(int nth) {
-    struct node *node = node_at(nth);
-    if (!node->primary || node->dropped) return false;
-    bool highest = node->epoch >= node->current_epoch;
-    claim(nth, node->current_epoch + !highest);
-    return highest;
-}
-
-const char *node_run(int nth, const struct request *request, long long *result) {
-    struct node *node = node_at(nth);
-    uint64_t now = lease_enforce(nth);
-    if (request->expiry_ms && now > request->expiry_ms) return "ERR too late";
-    if (request->command >= CMD_GRANT) return lease_run(nth, request, result);
-    switch (request->command) {
-    case CMD_PAUSE:
-        if (node->paused_ms < sim.now_ms + PAUSED_MS) node->paused_ms = sim.now_ms + PAUSED_MS;
-        sim_post(NODE(nth), PAUSED_MS, release, nth, 0, 0);
-        break;
-    case CMD_RESUME:
-        node->paused_ms = 0;
-        release(nth, 0, 0);
-        break;
-    case CMD_TAKEOVER: return request->run == sim.processes[NODE(nth)].run ? node_take_over(nth) : "ERR restarted";
-    case CMD_REBUILD: return leave_history(nth, request->serial);
-    case CMD_BUMP: bump(nth); break;
-    case CMD_RECLAIM: *result = reclaim(nth); break;
-    case CMD_REJOIN: return request->keeps_keys ? NULL : rejoin(nth, node_index(request->ids[0].bytes));
-    default: break;
-    }
-    return NULL;
-}
-
-uint64_t node_clock_ms(int nth) {
-    return sim.now_ms + (uint64_t)nth * 12345;
-}
-
-void node_info(int nth, struct kw_node_info *info) {
-    struct node *node = node_at(nth);
-    node_catch_up(nth);
-    if (node->primary && sim_chance(100)) node->head = item_new(node->head, nth); /* a replication PING */
-    *info = (struct kw_node_info){.link_down_s = -1, .priority = 100, .offset = node_offset(nth)};
-    info->keys = node->wiped ? 0 : sim.items[node->head].offset;
-    info->aof_enabled = 1;
-    info->second_offset = node->second_offset;
-    lease_info(nth, info);
-    info->time_us = (long long)node_clock_ms(nth) * 1000;
-    snprintf(info->run_id, sizeof(info->run_id), "%u", sim.processes[NODE(nth)].run);
-    snprintf(info->replid, sizeof(info->replid), "%u", node_replid(nth));
-    snprintf(info->replid2, sizeof(info->replid2), "%u", node->replid2);
-    memcpy(info->role, node->primary ? "master" : "slave", node->primary ? 7 : 6);
-    if (node->primary) return;
-    memcpy(info->link, node->linked ? "up" : "down", node->linked ? 3 : 5);
-    if (!node->linked && node->link_down_ms) info->link_down_s = (long long)(sim.now_ms - node->link_down_ms) / 1000;
-    info->syncing = node->syncing;
-    info->loading = node->loading;
+void node_unpause(int nth) {
+    node_at(nth)->paused_ms = 0;
+    sim_post(NODE(nth), 0, release, nth, 0, 0);
 }
 
 bool node_is_eligible(int nth) {
@@ -458,12 +470,14 @@ void node_set_partitioned(int nth, bool cut_off, bool hidden) {
     service_mark_last_reply(nth);
     node->cut_off = cut_off;
     node->hidden = hidden;
+    bus_resume(nth, 400); /* retransmissions */
     service_notify(nth);
 }
 
 static void stop(int nth) {
     struct node *node = node_at(nth);
     disturb(nth);
+    if (state_of(nth) == FROZEN) node->frozen_ms += sim.now_ms - node->stopped_ms;
     node->up_ms = UINT64_MAX;
     node->stopped_ms = sim.now_ms;
     service_mark_last_reply(nth);
@@ -478,12 +492,18 @@ void node_freeze(int nth) {
     service_notify(nth);
 }
 
+/*
+ * A node that froze in the middle of an iteration reads some of its bus connections before the module checks the lease.
+ * Otherwise, it may serve the requests in its sockets before it hears of a successor.
+ */
 void node_thaw(int nth) {
     if (state_of(nth) != FROZEN) return;
     sim_trace("* node %d thaws", nth);
     node_at(nth)->up_ms = sim.now_ms;
     node_at(nth)->frozen_ms += sim.now_ms - node_at(nth)->stopped_ms;
-    sim_thaw(NODE(nth), on_gossip, 3 + sim_pick(87));
+    sim_thaw(NODE(nth));
+    if (sim_pick(2)) bus_read_some(nth);
+    bus_resume(nth, sim_pick(2) ? 2 : 90);
     service_notify(nth);
 }
 
@@ -493,37 +513,69 @@ void node_kill(int nth) {
     if (sim.promotions[node->shard].node == nth) sim.promotions[node->shard].nth = 0;
     sim_trace("* node %d dies%s", nth, node->primary ? ", a primary" : "");
     stop(nth);
+    for (int peer = 0; peer < (int)sim.nodes_count; peer++) {
+        bus_close(nth, peer, true);
+        bus_close(nth, peer, false);
+    }
     sim.processes[NODE(nth)].state = DEAD;
     sim.processes[NODE(nth)].run++;
     if (node->primary) disconnect_replicas(nth);
     node->linked = node->syncing = node->loading = false;
+    node->script = NO_SCRIPT;
     node->paused_ms = 0;
     memset(node->held, 0, sizeof(node->held));
     for (int proxy = 0; proxy < PROXIES; proxy++) sim_post(NONE, sim_pick(5), proxy_disconnect, proxy, nth, 0);
     service_notify(nth);
 }
 
+/* verifyClusterConfigWithData(): a primary takes the unassigned slots in which it has keys. */
+static void match_slots_to_keys(int nth) {
+    struct node_table *table = &node_at(nth)->table;
+    if (table->masters[nth] != NONE) return;
+    slot_mask filled = sim.items[node_at(nth)->head].filled;
+    table_assign(nth, filled & table_slots(nth, NONE), nth);
+    slot_mask foreign = filled & ~table_slots(nth, nth) & ~table->importing;
+    if (sim.is_recent_server)
+        node_delete_keys(nth, foreign);
+    else
+        table->importing |= foreign;
+}
+
+/* Starts a process. A replica has the role of a primary until its first timer. */
+static void start(int nth) {
+    struct node *node = node_at(nth);
+    node->primary = node->loading = true;
+    node->rejected_writes = node->pauses = 0;
+    node->table.unclaimed = 0;
+    node->announced_ip[0] = '\0';
+    host_load(nth);
+    host_fire(nth, RM_EVENT_LOADING, RM_LOADING_FROM_AOF);
+    node->loading = false;
+    host_fire(nth, RM_EVENT_LOADING, RM_LOADING_ENDED);
+    match_slots_to_keys(nth);
+    host_sleep(nth);
+    on_cron(nth, 0, 1 + sim_pick(9));
+}
+
 void node_restart(int nth, bool with_data) {
     struct node *node = node_at(nth);
     if (state_of(nth) != DEAD) return;
-    sim_trace("* node %d is started%s", nth, with_data ? "" : ", without data");
+    bool has_booted = sim_pick(4) == 0;
+    sim_trace("* node %d is started%s%s", nth, with_data ? "" : ", without data", has_booted ? ", after a boot" : "");
     sim.processes[NODE(nth)].state = RUNNING;
     node->up_ms = sim.now_ms;
     node->link_down_ms = 0;
-    node->restarted = !node->primary;
+    node->restarted = node->table.masters[nth] != NONE;
     node->serves_ms = sim.now_ms + REJOIN_MS;
-    forget_history(nth);
+    node_forget_history(nth);
     if (!with_data) {
         node->head = item_new(-1, nth);
         node->wiped = true;
+        node->differs_ms = 0;
         note_copies(node->shard);
     }
-    lease_start(nth);
-    for (int shard = 0; shard < (int)sim.shards; shard++) {
-        int from = (int)sim_pick(sim.nodes_count);
-        if (from != nth && state_of(from) == RUNNING) send_gossip(nth, from, shard, 5 + sim_pick(15));
-    }
-    if (!node->primary) sim_post(NODE(nth), sim_pick(20), link_up, nth, 0, 0);
+    if (has_booted) host_boot(nth, false);
+    start(nth);
     service_notify(nth);
 }
 
@@ -547,33 +599,26 @@ int node_index(const char *id) {
 void nodes_start(void) {
     sim.item_count = 0;
     sim.nodes_count = 0;
+    sim.is_recent_server = sim_pick(2);
     for (int shard = 0; shard < (int)sim.shards; shard++) {
         int primary = (int)sim.nodes_count, head = item_new(-1, primary);
         unsigned size = 2 + sim_pick(SHARD_NODES_MAX - 1), replid = ++sim.replids;
         for (unsigned i = 0; i < size; i++) {
             *node_at((int)sim.nodes_count) = (struct node){.shard = shard,
-                                                           .primary = i == 0,
                                                            .master = primary,
-                                                           .epoch = (uint64_t)shard + 1,
-                                                           .current_epoch = sim.shards,
                                                            .head = head,
                                                            .replid = replid,
-                                                           .lag_ms = sim_pick(4) ? sim_pick(4) : sim_pick(100),
-                                                           .linked = i > 0,
-                                                           .link_down_ms = 0};
+                                                           .lag_ms = sim_pick(4) ? sim_pick(4) : sim_pick(100)};
             sim.processes[NODE(sim.nodes_count)] = (struct process){RUNNING, 1};
             sim.nodes_count++;
         }
         sim.primary[shard] = primary;
         sim.guarantees[shard].last_write = head;
     }
-    for (int i = 0; i < (int)sim.nodes_count; i++) {
-        for (int shard = 0; shard < (int)sim.shards; shard++) {
-            node_at(i)->owner[shard] = sim.primary[shard];
-            node_at(i)->owner_epoch[shard] = (uint64_t)shard + 1;
-        }
-    }
     assign_ids();
-    for (int i = 0; i < (int)sim.nodes_count; i++) lease_start(i);
-    sim_post(NONE, 500, gossip, 0, 0, 0);
+    bus_start();
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        host_boot(i, true);
+        start(i);
+    }
 }

@@ -14,6 +14,8 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "cluster/nodes/failure_detector.h"
+#include "cluster/nodes/server_module.h"
+#include "lua/scripts/embedded.h"
 #include "meta/failover/failover.h"
 #include "meta/failover/vote_sender.h"
 #include "meta/machine/machine.h"
@@ -21,6 +23,7 @@
 #include "raft/node.h"
 #include "sim_events.h"
 
+enum { ELECTION_MS = 300 };
 enum { RESTARTED_MS = 1500, INFO_MS = 1000, CALLS_MAX = 256, BATCHES_MAX = 1024, WAITERS_MAX = 8, LOG_MAX = 1024 };
 
 /* ---- Fake Raft node and prober */
@@ -29,8 +32,9 @@ enum { RESTARTED_MS = 1500, INFO_MS = 1000, CALLS_MAX = 256, BATCHES_MAX = 1024,
 struct peer_state {
     struct kw_probe probe;
     bool watched, linked, refused;
-    bool broken;  /* the connection has lost a command, so it delivers no later one */
-    unsigned run; /* of the connected process */
+    bool broken;         /* the connection has lost a command, so it delivers no later one */
+    unsigned run;        /* of the connected process */
+    unsigned connection; /* unique across all metadata nodes */
     uint64_t last_reply_ms, added_ms, restarted_ms;
     uint64_t to_ms, from_ms; /* last delivery times, which keep messages in order */
 };
@@ -49,7 +53,7 @@ struct waiter {
 struct kw_raft_node {
     int nth;
     bool leads, partitioned;
-    uint64_t froze_ms;
+    uint64_t froze_ms, replaced_ms;
     struct kw_meta_state *state;
     unsigned applied;
     struct kw_failover *failover;
@@ -116,6 +120,7 @@ static void note_op(void) {
     if (exists) KW_ASSERT(kw_failover_op_parse(&sim.op, item.value, item.value_len));
     sim_trace("  = %.*s", exists ? (int)item.value_len : 12, exists ? (const char *)item.value : "no operation");
     if (fresh) sim.begun++;
+    if (fresh) sim.op_began_ms = sim.now_ms;
     sim.steps = fresh ? 1 : sim.steps + 1;
     check_record();
 }
@@ -236,6 +241,7 @@ static void elect(int a KW_UNUSED, int force, uint64_t preferred) {
     term++;
     sim.leader = next;
     sim_trace("* metadata node %d leads", next);
+    if (old != NONE) metas[old].replaced_ms = sim.now_ms;
     if (old != NONE) sim_post(META(old), sim_pick(4), step_down, old, 0, 0);
     metas[next].leads = true;
     memset(metas[next].fenced, 0, sizeof(metas[next].fenced));
@@ -257,7 +263,7 @@ int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw
 }
 
 static void leader_lost(int nth) {
-    if (sim.leader == nth) sim_post(NONE, 300 + sim_pick(300), elect, 0, 0, 0);
+    if (sim.leader == nth) sim_post(NONE, ELECTION_MS + sim_pick(ELECTION_MS), elect, 0, 0, 0);
 }
 
 void leader_fenced(int proxy, uint64_t version) {
@@ -401,21 +407,26 @@ struct call {
     bool used;
     unsigned serial;
     int meta, node;
-    enum command command;
-    bool wanted;
+    bool is_probe, wanted;
     uint64_t sent_ms;
     kw_control_link_reply_fn *fn;
     void *ctx;
-    const char *error;
-    long long result;
-    struct kw_node_info info;
-    struct kw_str text;
+    struct kw_str reply; /* in RESP */
 };
 
-/* The arguments of recent commands, which may outlive their calls. The first entry is INFO. */
-enum { REQUESTS = 4096 };
-static struct request requests[REQUESTS];
+/* The recent commands, which may outlive their calls. */
+enum { REQUESTS = 4096, POSTPONED_MAX = 1024 };
+static struct request {
+    int node, call;
+    unsigned serial, connection;
+    bool is_probe;
+    int argc;
+    struct kw_str words; /* each is null-terminated */
+} requests[REQUESTS];
 static unsigned request_count;
+
+/* The requests that each paused node has read. */
+static struct { unsigned requests[POSTPONED_MAX], count, run; } postponed[NODES_MAX];
 
 static struct call calls[CALLS_MAX];
 static unsigned serial;
@@ -461,34 +472,43 @@ static void update_health(int meta, int node, uint64_t b KW_UNUSED) {
     metas[meta].prober.options.on_update(metas[meta].prober.options.ctx, &peer_state->probe);
 }
 
+/* The result borrows the text. No command of a failover returns an array. */
+static redisReply parse_reply(struct kw_str *text) {
+    char type = text->data[0], *line = text->data + 1;
+    long long number = strtoll(line, NULL, 10);
+    if (type == ':') return (redisReply){.type = REDIS_REPLY_INTEGER, .integer = number};
+    if (type == '$' && number < 0) return (redisReply){.type = REDIS_REPLY_NIL};
+    if (type == '$')
+        return (redisReply){.type = REDIS_REPLY_STRING, .str = strchr(line, '\n') + 1, .len = (size_t)number};
+    *strchr(line, '\r') = '\0';
+    return (redisReply){.type = type == '+' ? REDIS_REPLY_STATUS : REDIS_REPLY_ERROR, .str = line, .len = strlen(line)};
+}
+
 /* Completes the call. `lost` means that the connection closed. */
 static void complete_call(struct call *call, bool lost) {
     struct peer_state *peer_state = peer_state_of(call->meta, call->node);
-    redisReply reply = {.type = call->error ? REDIS_REPLY_ERROR : REDIS_REPLY_STRING};
+    redisReply reply = lost ? (redisReply){0} : parse_reply(&call->reply);
+    struct kw_node_info info;
     call->used = false;
-    if (call->command != CMD_INFO) {
-        reply.str = call->error ? (char *)(uintptr_t)call->error : call->text.data ? call->text.data : (char[]){"OK"};
-        reply.len = call->error ? strlen(call->error) : call->text.len;
-        reply.integer = call->result;
-        if (call->command == CMD_REVOKE && !call->error) reply.type = REDIS_REPLY_INTEGER;
-        if (call->command == CMD_RECLAIM && !call->error) reply.type = REDIS_REPLY_STATUS;
+    if (!call->is_probe) {
         if (call->fn) call->fn(call->ctx, lost ? NULL : &reply);
         return;
     }
     if (call->wanted) peer_state->probe.queried_ms = 0;
-    if (lost) return;
+    if (reply.type != REDIS_REPLY_STRING) return;
+    KW_ASSERT(kw_node_info_parse(&info, reply.str, reply.len));
     const char *before = peer_state->probe.info.run_id;
-    if (before[0] && strcmp(before, call->info.run_id) != 0) {
+    if (before[0] && strcmp(before, info.run_id) != 0) {
         peer_state->restarted_ms = sim.now_ms;
         sim_post(META(call->meta), RESTARTED_MS + sim_pick(50), update_health, call->meta, call->node, 0);
     }
-    bool replica = kw_node_info_is_replica(&call->info), unlinked = replica && strcmp(call->info.link, "up") != 0;
-    bool notify = call->wanted || call->info.lease != peer_state->probe.info.lease;
-    if (replica || call->info.lease != KW_LEASE_OFF) peer_state->restarted_ms = 0;
+    bool replica = kw_node_info_is_replica(&info), unlinked = replica && strcmp(info.link, "up") != 0;
+    bool notify = call->wanted || info.lease != peer_state->probe.info.lease;
+    if (replica || info.lease != KW_LEASE_OFF) peer_state->restarted_ms = 0;
     if (!unlinked || !peer_state->probe.unlinked_ms) peer_state->probe.unlinked_ms = unlinked ? call->sent_ms : 0;
-    peer_state->probe.info = call->info;
+    peer_state->probe.info = info;
     peer_state->probe.info_ms = call->sent_ms;
-    peer_state->probe.clock_ahead_us = call->info.time_us - (long long)sim.now_ms * 1000;
+    peer_state->probe.clock_ahead_us = info.time_us - (long long)sim.now_ms * 1000;
     update_health(call->meta, call->node, 0);
     if (notify) metas[call->meta].prober.options.on_update(metas[call->meta].prober.options.ctx, &peer_state->probe);
 }
@@ -518,21 +538,6 @@ static void on_timeout(int nth, int expected, uint64_t b KW_UNUSED) {
     if (call->used && (int)call->serial == expected) lose_link(call->meta, call->node, 0);
 }
 
-static void print_view(struct call *call) {
-    const struct node *node = &sim.nodes[call->node];
-    unsigned width = KW_SLOT_COUNT / sim.shards, first = (unsigned)node->shard * width;
-    kw_str_printf(&call->text, "%s 10.0.0.1:%d@%d myself,%s - 0 0 %llu connected", node->id, 7000 + call->node,
-                  17000 + call->node, node->primary ? "master" : "slave", (unsigned long long)node->epoch);
-    if (node_has_slots(call->node)) kw_str_printf(&call->text, " %u-%u", first, first + width - 1);
-    kw_str_printf(&call->text, "\n");
-    for (int shard = 0; shard < (int)sim.shards; shard++) {
-        if (node->owner[shard] == call->node) continue;
-        kw_str_printf(&call->text, "%s 10.0.0.1:%d@%d master - 0 0 %llu connected\n", sim.nodes[node->owner[shard]].id,
-                      7000 + node->owner[shard], 17000 + node->owner[shard],
-                      (unsigned long long)node->owner_epoch[shard]);
-    }
-}
-
 static uint64_t in_order(uint64_t *last_ms) {
     uint64_t due = sim.now_ms + sim_delay_ms();
     if (due < *last_ms) due = *last_ms;
@@ -540,57 +545,82 @@ static uint64_t in_order(uint64_t *last_ms) {
     return due - sim.now_ms;
 }
 
+static bool has_word(const struct request *request, const char *word) {
+    return memmem(request->words.data, request->words.len < 32 ? request->words.len : 32, word, strlen(word) + 1);
+}
+
 /* The node runs the command even if the caller has stopped waiting for the reply. */
-static void on_command(int nth, int expected, uint64_t message) {
-    struct call *call = &calls[nth];
-    const struct request *request = &requests[message >> 8];
-    int node = (int)(message & 0xff);
-    bool awaited = call->used && (int)call->serial == expected;
-    long long result = 0;
-    if (request->command != CMD_INFO && request->command != CMD_REVOKE) sim_fault_point();
-    const char *error = node_run(node, request, &result);
-    if (!awaited || is_partitioned(call->meta, node)) return;
-    call->error = error;
-    call->result = result;
-    kw_str_clear(&call->text);
-    if (call->command == CMD_INFO) node_info(node, &call->info);
-    if (call->command == CMD_VIEW) print_view(call);
-    if (call->command == CMD_RECLAIM) kw_str_append_text(&call->text, result ? "STILL" : "BUMPED");
-    if (call->command != CMD_INFO && sim_chance(sim.loss)) {
-        sim_post(META(call->meta), sim_delay_ms(), lose_link, call->meta, node, 0);
+static void run_request(const struct request *request) {
+    static struct kw_str reply;
+    struct call *call = &calls[request->call];
+    const char *argv[ARGUMENTS_MAX], *word = request->words.data;
+    for (int i = 0; i < request->argc; i++, word += strlen(word) + 1) argv[i] = word;
+    if (!request->is_probe && !has_word(request, "REVOKE")) sim_fault_point();
+    kw_str_clear(&reply);
+    server_serve(request->node, request->argc, argv, &reply);
+    if (!call->used || call->serial != request->serial || is_partitioned(call->meta, call->node)) return;
+    kw_str_set(&call->reply, reply.data, reply.len);
+    if (!request->is_probe && sim_chance(sim.loss)) {
+        sim_post(META(call->meta), sim_delay_ms(), lose_link, call->meta, call->node, 0);
     } else {
-        sim_post(META(call->meta), in_order(&peer_state_of(call->meta, node)->from_ms), on_reply, nth, expected, 0);
+        sim_post(META(call->meta), in_order(&peer_state_of(call->meta, call->node)->from_ms), on_reply, request->call,
+                 (int)request->serial, 0);
     }
 }
 
-static struct call *call_new(int meta, int node, unsigned request) {
+/* A pause postpones the commands that may write, and everything after them on the same connection. */
+static void on_command(int node, int nth, uint64_t b KW_UNUSED) {
+    const struct request *request = &requests[nth];
+    if (postponed[node].run != sim.processes[NODE(node)].run) postponed[node].count = 0;
+    postponed[node].run = sim.processes[NODE(node)].run;
+    host_wake(node);
+    bool waits = node_is_paused(node) && (sim.nodes[node].pauses_all || has_word(request, "EVAL"));
+    for (unsigned i = 0; i < postponed[node].count; i++)
+        waits |= requests[postponed[node].requests[i]].connection == request->connection;
+    if (!waits) {
+        run_request(request);
+        return;
+    }
+    KW_ASSERT(postponed[node].count < POSTPONED_MAX);
+    postponed[node].requests[postponed[node].count++] = (unsigned)nth;
+}
+
+/* A command that is postponed again takes a place in the list that the loop has already passed. */
+void service_resume_commands(int node) {
+    unsigned count = postponed[node].run == sim.processes[NODE(node)].run ? postponed[node].count : 0;
+    postponed[node].count = 0;
+    for (unsigned i = 0; i < count; i++) on_command(node, (int)postponed[node].requests[i], 0);
+}
+
+static struct call *call_new(int meta, int node, bool is_probe, int argc, const char **argv) {
     struct peer_state *peer_state = peer_state_of(meta, node);
-    enum command command = requests[request].command;
-    unsigned nth = 0;
+    int nth = 0;
     while (nth < CALLS_MAX && calls[nth].used) nth++;
-    KW_ASSERT(nth < CALLS_MAX);
+    KW_ASSERT(nth < CALLS_MAX && argc <= ARGUMENTS_MAX);
     struct call *call = &calls[nth];
-    call->used = true;
-    call->serial = ++serial;
-    call->meta = meta;
-    call->node = node;
-    call->command = command;
-    call->wanted = false;
-    call->sent_ms = sim.now_ms;
-    sim_post(META(meta), 2 * DOWN_AFTER_MS, on_timeout, (int)nth, (int)serial, 0);
+    *call = (struct call){true, ++serial, meta, node, is_probe, .sent_ms = sim.now_ms, .reply = call->reply};
+    struct request *request = &requests[request_count++ % REQUESTS];
+    *request = (struct request){node, nth, serial, peer_state->connection, is_probe, argc, request->words};
+    kw_str_clear(&request->words);
+    for (int i = 0; i < argc; i++) kw_str_append(&request->words, argv[i], strlen(argv[i]) + 1);
+    sim_post(META(meta), 2 * DOWN_AFTER_MS, on_timeout, nth, (int)serial, 0);
     peer_state->broken |= is_partitioned(meta, node);
-    if (!peer_state->broken && command != CMD_INFO && sim_chance(sim.loss)) {
+    if (!peer_state->broken && !is_probe && sim_chance(sim.loss)) {
         peer_state->broken = true;
         sim_post(META(meta), sim_delay_ms(), lose_link, meta, node, 0);
     }
     if (!peer_state->broken)
-        sim_post(NODE(node), in_order(&peer_state->to_ms), on_command, (int)nth, (int)serial,
-                 (unsigned)node | request << 8);
+        sim_post(NODE(node), in_order(&peer_state->to_ms), on_command, node, (int)(request - requests), 0);
     return call;
 }
 
+static struct call *send_probe(int meta, int node) {
+    const char *argv[] = {KW_NODE_INFO_COMMAND};
+    return call_new(meta, node, true, KW_ARRAY_LEN(argv), argv);
+}
+
 static void poll_info(int meta, int node, uint64_t again) {
-    if (peer_state_of(meta, node)->watched && peer_state_of(meta, node)->linked) call_new(meta, node, 0);
+    if (peer_state_of(meta, node)->watched && peer_state_of(meta, node)->linked) send_probe(meta, node);
     if (again) sim_post(META(meta), INFO_MS, poll_info, meta, node, 1);
 }
 
@@ -611,6 +641,7 @@ static void refresh_link(int meta, int node, uint64_t b KW_UNUSED) {
         peer_state->run = process->run;
         peer_state->refused = false;
         peer_state->last_reply_ms = sim.now_ms;
+        if (fresh) peer_state->connection = ++serial;
         if (fresh) poll_info(meta, node, 0);
     } else if (!open) {
         peer_state->refused = false; /* the next connect probe times out */
@@ -678,51 +709,29 @@ void __wrap_kw_prober_query(struct kw_prober *prober, const char *id);
 void __wrap_kw_prober_query(struct kw_prober *prober, const char *id) {
     int node = watched(prober, id);
     if (node == NONE || !prober->peer_states[node].linked) return;
-    call_new(prober->owner->nth, node, 0)->wanted = true;
+    send_probe(prober->owner->nth, node)->wanted = true;
     prober->peer_states[node].probe.queried_ms = sim.now_ms;
 }
 
-static enum command command_of(const char **argv) {
-    if (strcmp(argv[0], "EVAL") == 0) return strstr(argv[1], "TAKEOVER") ? CMD_TAKEOVER : CMD_REJOIN;
-    if (strcmp(argv[0], "PSYNC") == 0) return CMD_REBUILD;
-    if (strcmp(argv[1], "PAUSE") == 0) return CMD_PAUSE;
-    if (strcmp(argv[1], "UNPAUSE") == 0) return CMD_RESUME;
-    if (strcmp(argv[1], "NODES") == 0) return CMD_VIEW;
-    if (strcmp(argv[1], "GRANT") == 0) return CMD_GRANT;
-    if (strcmp(argv[1], "EXTEND") == 0) return CMD_EXTEND;
-    if (strcmp(argv[1], "PREPARE") == 0) return CMD_PREPARE;
-    if (strcmp(argv[1], "REVOKE") == 0) return CMD_REVOKE;
-    if (strcmp(argv[1], "OFF") == 0) return CMD_OFF;
-    KW_ASSERT(strstr(argv[1], "BUMPEPOCH"));
-    return strstr(argv[1], "ADDSLOTS") ? CMD_RECLAIM : CMD_BUMP;
-}
-
-static void parse_request(struct request *request, int argc, const char **argv) {
-    enum command command = command_of(argv);
-    int first_id = command >= CMD_GRANT ? 2 : argc;
-    *request = (struct request){.command = command};
-    if (strncmp(argv[0], "EVAL", strlen("EVAL")) == 0) request->expiry_ms = strtoull(argv[3], NULL, 10) / 1000;
-    if (command == CMD_TAKEOVER) request->run = (unsigned)strtoul(argv[4], NULL, 10);
-    if (command == CMD_REBUILD) request->serial = strtoull(argv[1], NULL, 10); /* the replication ID */
-    if (command == CMD_REJOIN) memcpy(request->ids[0].bytes, argv[4], KW_RULE_ID_LEN);
-    if (command == CMD_REJOIN) request->keeps_keys = strcmp(argv[argc - 1], "keep") == 0;
-    if (command == CMD_GRANT) {
-        request->serial = strtoull(argv[first_id++], NULL, 10);
-        request->tag = strtoull(argv[first_id++], NULL, 10);
-        request->epoch = strtoull(argv[first_id++], NULL, 10);
+static void trace_command(int meta, int node, int argc, const char **argv) {
+    static const struct {
+        const char *text, *name;
+    } scripts[] = {{kw_lua_failover_takeover, "takeover.lua"},
+                   {kw_lua_failover_bump_epoch, "bump_epoch.lua"},
+                   {kw_lua_failover_rejoin, "rejoin.lua"},
+                   {kw_lua_failover_reclaim, "reclaim.lua"},
+                   {kw_lua_failover_reconnect, "reconnect.lua"}};
+    struct kw_str line = {0};
+    for (int i = 0; i < argc; i++) {
+        const char *word = argv[i];
+        for (size_t j = 0; j < KW_ARRAY_LEN(scripts); j++) word = word == scripts[j].text ? scripts[j].name : word;
+        if (strlen(word) == KW_TOPO_ID_LEN && node_index(word) != NONE && strcmp(argv[0], KW_LEASE_COMMAND) == 0)
+            kw_str_printf(&line, " node-%d", node_index(word));
+        else
+            kw_str_printf(&line, " %.24s", word);
     }
-    if (command == CMD_GRANT || command == CMD_PREPARE) {
-        request->order.term = strtoull(argv[first_id++], NULL, 10);
-        if (command == CMD_GRANT) memcpy(request->order.primary.bytes, argv[first_id++], KW_RULE_ID_LEN);
-        request->members = (unsigned)strtoul(argv[first_id++], NULL, 10);
-    }
-    if (command == CMD_EXTEND) {
-        request->serial = strtoull(argv[first_id++], NULL, 10);
-        request->stamp = strtoull(argv[first_id++], NULL, 10);
-        request->offset = strtoull(argv[first_id++], NULL, 10);
-    }
-    KW_ASSERT(argc - first_id <= SHARD_NODES_MAX);
-    for (int i = first_id; i < argc; i++) memcpy(request->ids[request->id_count++].bytes, argv[i], KW_RULE_ID_LEN);
+    sim_trace("  %d to node %d:%s", meta, node, line.data);
+    kw_str_deinit(&line);
 }
 
 typedef kw_control_link_reply_fn reply_fn;
@@ -731,19 +740,17 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
 int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
                              const size_t *lens) {
     (void)lens;
-    static const char *const names[] = {"INFO",    "PAUSE",   "RESUME", "TAKEOVER", "VIEW",    "BUMP",   "REJOIN",
-                                        "REBUILD", "RECLAIM", "GRANT",  "EXTEND",   "PREPARE", "REVOKE", "OFF"};
     int node = watched(to, id);
     if (node == NONE || !to->peer_states[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
-    unsigned request = 1 + request_count++ % (REQUESTS - 1);
-    parse_request(&requests[request], c, v);
-    sim_trace("  %d: %s to node %d", to->owner->nth, names[requests[request].command], node);
-    if (requests[request].command == CMD_GRANT && sim.delays_grant && !sim.healed) {
+    if (sim.verbose) trace_command(to->owner->nth, node, c, v);
+    bool is_replaced = sim.leader != to->owner->nth && sim.now_ms - to->owner->replaced_ms >= ELECTION_MS;
+    if (is_replaced && strcmp(v[1], "NODES") != 0) sim_fail("a former leader sent a command that changes a node");
+    if (strcmp(v[1], "GRANT") == 0 && sim.delays_grant && !sim.healed) {
         sim.delays_grant = false;
         to->peer_states[node].to_ms = sim.now_ms + 1500 + sim_pick(3000);
         leader_transfer();
     }
-    struct call *call = call_new(to->owner->nth, node, request);
+    struct call *call = call_new(to->owner->nth, node, false, c, v);
     call->fn = fn;
     call->ctx = ctx;
     return 0;
@@ -836,8 +843,8 @@ static uint64_t highest_claim(int claimant) {
     uint64_t epoch = 0;
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         const struct node *node = &sim.nodes[i];
-        if (sim.processes[NODE(i)].state != RUNNING || node->hidden || node->owner[shard] != claimant) continue;
-        if (node->owner_epoch[shard] > epoch) epoch = node->owner_epoch[shard];
+        if (sim.processes[NODE(i)].state != RUNNING || node->hidden || table_owner(i, shard) != claimant) continue;
+        if (table_owner_epoch(i, shard) > epoch) epoch = table_owner_epoch(i, shard);
     }
     return epoch;
 }
@@ -845,18 +852,19 @@ static uint64_t highest_claim(int claimant) {
 /* Returns what the nodes report, and stores it in `seen`. */
 static struct kw_map *observed(const struct kw_map *map) {
     struct kw_map *fresh = kw_map_clone(map);
-    unsigned width = KW_SLOT_COUNT / sim.shards;
     for (unsigned shard = 0; shard < sim.shards; shard++) {
-        int owner = map->owner[shard * width];
+        int owner = map->owner[shard * SHARD_SLOTS];
         uint64_t epoch = map->nodes[owner].config_epoch;
         for (int i = 0; i < (int)sim.nodes_count; i++) {
             const struct node *node = &sim.nodes[i];
-            if (sim.processes[NODE(i)].state != RUNNING || node->hidden || node->owner_epoch[shard] < epoch) continue;
+            if (sim.processes[NODE(i)].state != RUNNING || node->hidden || table_owner_epoch(i, (int)shard) < epoch)
+                continue;
             /* As in topology_merge.c, a claim loses a tie if its owner does not confirm it. */
-            const struct node *best = &sim.nodes[node_index(map->nodes[owner].id)];
-            if (node->owner_epoch[shard] == epoch && best->primary && best->epoch >= epoch) continue;
-            owner = kw_map_find(map, sim.nodes[node->owner[shard]].id);
-            epoch = node->owner_epoch[shard];
+            int best = node_index(map->nodes[owner].id);
+            if (table_owner_epoch(i, (int)shard) == epoch && sim.nodes[best].primary && node_epoch(best) >= epoch)
+                continue;
+            owner = kw_map_find(map, sim.nodes[table_owner(i, (int)shard)].id);
+            epoch = table_owner_epoch(i, (int)shard);
         }
         for (unsigned i = 0; i < map->node_count; i++) {
             int node = node_index(map->nodes[i].id);
@@ -869,10 +877,11 @@ static struct kw_map *observed(const struct kw_map *map) {
             fresh->nodes[i].replaced = false;
             kw_map_node_forget_sync(&fresh->nodes[i]);
             memcpy(seen_nodes[i].id, map->nodes[i].id, sizeof(seen_nodes[i].id));
-            seen_nodes[i].slot_count = (int)i == owner ? width : 0;
+            seen_nodes[i].slot_count = (int)i == owner ? SHARD_SLOTS : 0;
             seen_nodes[i].void_epoch = (int)i == owner ? 0 : highest_claim(node);
         }
-        for (unsigned slot = shard * width; slot < (shard + 1) * width; slot++) fresh->owner[slot] = (int16_t)owner;
+        for (unsigned slot = shard * SHARD_SLOTS; slot < (shard + 1) * SHARD_SLOTS; slot++)
+            fresh->owner[slot] = (int16_t)owner;
     }
     seen.node_count = map->node_count;
     memcpy(seen.owner, fresh->owner, sizeof(seen.owner));
@@ -890,9 +899,8 @@ static void keep_decisions(struct kw_map *fresh, const struct kw_map *map) {
     if (!adopts) kw_map_keep_decisions(fresh, map, sim.op_version ? sim.op.from : "", sim.op_version ? sim.op.to : "");
 }
 
-static void observe(int a, int b, uint64_t c) {
+void service_observe(int a KW_UNUSED, int b KW_UNUSED, uint64_t c KW_UNUSED) {
     struct kw_raft_node *raft_node = sim.leader == NONE ? NULL : &metas[sim.leader];
-    sim_post(NONE, (sim.slow_gossip ? 3000 : 200) + sim_pick(1500), observe, a, b, c);
     if (!raft_node || !is_running(raft_node->nth) || raft_node->partitioned) return;
     const struct kw_map *map = kw_meta_state_map(raft_node->state);
     struct kw_map *fresh = observed(map);
@@ -908,11 +916,16 @@ static void observe(int a, int b, uint64_t c) {
     kw_map_unref(fresh);
 }
 
+static void observe(int a, int b, uint64_t c) {
+    sim_post(NONE, (sim.slow_gossip ? 3000 : 200) + sim_pick(1500), observe, a, b, c);
+    service_observe(a, b, c);
+}
+
 /* ---- Lifecycle */
 
 static void meta_start(int nth) {
     static const struct kw_meta_settings settings = {.secret = (char *)"",
-                                                     .election_timeout_ms = 300,
+                                                     .election_timeout_ms = ELECTION_MS,
                                                      .down_after_ms = DOWN_AFTER_MS,
                                                      .busy_timeout_ms = BUSY_TIMEOUT_MS,
                                                      .failover_max_loss_s = 2};
@@ -983,7 +996,7 @@ void meta_freeze(int nth) {
 void meta_thaw(int nth) {
     if (sim.processes[META(nth)].state != FROZEN) return;
     sim_trace("* metadata node %d thaws", nth);
-    sim_thaw(META(nth), NULL, 0);
+    sim_thaw(META(nth));
     for (int node = 0; node < (int)sim.nodes_count; node++) {
         if (peer_state_of(nth, node)->last_reply_ms)
             peer_state_of(nth, node)->last_reply_ms += sim.now_ms - metas[nth].froze_ms;
@@ -1007,7 +1020,7 @@ bool service_is_idle(void) {
 
 static void submit_first_map(void) {
     struct kw_map *map = kw_map_new_try(sim.nodes_count);
-    unsigned width = KW_SLOT_COUNT / sim.shards, at = 0;
+    unsigned at = 0;
     for (unsigned name = 0; name < IDS; name++) {
         char id[KW_TOPO_ID_LEN + 1];
         snprintf(id, sizeof(id), "%040u", name);
@@ -1018,14 +1031,14 @@ static void submit_first_map(void) {
         snprintf(to->host, sizeof(to->host), "10.0.0.1");
         to->port = 7000 + (unsigned)node;
         to->primary = sim.nodes[node].primary;
-        to->config_epoch = sim.nodes[node].epoch;
+        to->config_epoch = (uint64_t)sim.nodes[node].shard + 1;
     }
     for (unsigned i = 0; i < map->node_count; i++) {
         int shard = sim.nodes[node_index(map->nodes[i].id)].shard;
         map->nodes[i].primary_index = kw_map_find(map, sim.nodes[sim.primary[shard]].id);
     }
-    for (unsigned slot = 0; slot < width * sim.shards; slot++) {
-        map->owner[slot] = (int16_t)kw_map_find(map, sim.nodes[sim.primary[slot / width]].id);
+    for (unsigned slot = 0; slot < SHARD_SLOTS * sim.shards; slot++) {
+        map->owner[slot] = (int16_t)kw_map_find(map, sim.nodes[sim.primary[slot / SHARD_SLOTS]].id);
     }
     map->highest_epoch = sim.shards;
     struct kw_str bytes = {0}, entry = {0};
@@ -1057,10 +1070,11 @@ void service_stop(void) {
     for (int i = 0; i < METAS; i++) meta_stop(i);
     for (unsigned i = 0; i < log_count; i++) kw_str_deinit(&entries[i]);
     for (unsigned i = 0; i < batch_count; i++) kw_str_deinit(&batches[i].entry);
-    for (unsigned i = 0; i < CALLS_MAX; i++) kw_str_deinit(&calls[i].text);
+    for (unsigned i = 0; i < CALLS_MAX; i++) kw_str_deinit(&calls[i].reply);
     for (int i = 0; i < METAS; i++) kw_str_deinit(&metas[i].vote);
     memset(batches, 0, batch_count * sizeof(*batches));
     memset(calls, 0, sizeof(calls));
+    for (int i = 0; i < NODES_MAX; i++) postponed[i].count = 0;
     log_count = batch_count = 0;
     kw_meta_state_free(committed);
     kw_map_unref(sim.map);

@@ -2,8 +2,9 @@
  * The failover simulator: a fake clock, processes that freeze and crash, Redis nodes (nodes.c), proxies with clients
  * (clients.c) and the metadata service (service.c). All state is in the global `sim`.
  *
- * It runs the real failover code (meta/failover/) with its votes, planner, in-sync sets, slot map and state machine,
- * and the module's real lease rule (lease.c). The clock, timers, log, prober and Raft node are fakes.
+ * It runs the real failover code (meta/failover/) with its votes, planner, in-sync sets, slot map and state machine.
+ * Each node runs the real lease (host.c) and the real failover scripts (server.c). The clock, timers, log, prober, Raft
+ * node and Redis server are fakes.
  */
 #pragma once
 
@@ -11,13 +12,22 @@
 #include <stdint.h>
 
 #include "base/base.h"
+#include "base/str.h"
 #include "cluster/failover/step_planner.h"
 #include "meta/state/slot_map.h"
-#include "module/lease/validity.h"
+#include "tests/unit/cluster/failover_plan/module/entry.h"
 
 enum { SHARDS_MAX = 4, NODES_MAX = 16, METAS = 3, PROXIES = 2, ITEMS_MAX = 1 << 15, NONE = -1, DOWN_AFTER_MS = 1000 };
 enum { BUSY_TIMEOUT_MS = 4000 /* shorter than the default, so that many faults outlast it */ };
 enum { SHARD_NODES_MAX = NODES_MAX / SHARDS_MAX, IDS = 97 /* a prime */ };
+
+/* Each shard has a few consecutive slots. The other slots are unassigned. */
+enum { SHARD_SLOTS = 4, SLOTS = SHARDS_MAX * SHARD_SLOTS };
+typedef unsigned slot_mask;
+
+static inline slot_mask shard_slots(int shard) {
+    return ((1U << SHARD_SLOTS) - 1) << shard * SHARD_SLOTS;
+}
 
 /* ---- Time and processes */
 
@@ -57,74 +67,54 @@ struct item {
     unsigned replid; /* which that node had */
     uint64_t at_ms, nth;
     uint64_t running_ms; /* at_ms without the time during which that node was frozen */
+    slot_mask filled;    /* the slots that have keys after it */
     bool write, acked;
+    bool lacks_keys;      /* it or a predecessor has deleted keys, which no client does */
+    bool is_unreplicated; /* it has the offset of its predecessor */
+};
+
+/* What a node knows about the cluster. It survives a restart. */
+struct node_table {
+    int masters[NODES_MAX]; /* NONE for a primary */
+    uint64_t epochs[NODES_MAX], current_epoch;
+    int owners[SLOTS];
+    slot_mask unclaimed; /* their owner's last heartbeat did not have them */
+    slot_mask importing; /* as Redis 7.0 marks the slots of other nodes in which it has keys */
 };
 
 struct node {
     char id[KW_TOPO_ID_LEN + 1];
     int shard;
-    bool primary;
-    int master;            /* a replica's primary */
-    int owner[SHARDS_MAX]; /* this node's view of each shard's primary */
-    uint64_t owner_epoch[SHARDS_MAX];
-    uint64_t epoch, current_epoch;
-    int head; /* its newest item */
+    bool primary; /* it does not replicate, although its table may list it as a replica until its next timer */
+    int master;   /* a replica's primary */
+    struct node_table table;
+    const kw_lease_rule *rule; /* in its copy of the module */
+    int head;                  /* its newest item */
     unsigned lag_ms;
     unsigned replid, replid2, second_offset;
-    unsigned sync_replid; /* of the primary that has accepted a full sync */
+    unsigned link_replid; /* the one that it sends in PSYNC */
+    uint64_t attempt;     /* to synchronize; the events of an earlier one are ignored */
+    char announced_ip[128];
     bool stalled;         /* a replica that receives no writes, although its link is up */
     bool cut_off, hidden; /* from the other Redis nodes; from the metadata nodes */
     bool host_is_down;    /* while it is frozen, its kernel does not respond either */
     bool restarted;       /* as a replica, and it has not synced since */
     bool wiped;           /* it has restarted without its data, and has neither synced nor served since */
-    bool dropped;         /* the fence has dropped its slots */
-    kw_lease_rule rule;
-    unsigned peers, silent_peers; /* masks of nodes; the silent ones have not reported */
-    unsigned stray_stamps;        /* received while it follows another node than that of its order */
-    uint64_t synced_term;
-    bool evades_fence; /* a replaced primary that keeps its claim, but runs no writes */
-    unsigned full_syncs;
-    uint64_t stale_epoch;  /* of its last stale claim */
-    uint64_t bumped_epoch; /* its own epoch after a BUMPEPOCH as a replica; or 0 */
-    uint64_t granted_tag, granted_epoch;
-    uint64_t fenced_ms; /* by its own clock; 0 if it is not fenced */
-    uint64_t frozen_ms; /* total */
+    uint64_t differs_ms;  /* since when a replica's offset has not described its data; or 0 */
+    unsigned rejected_writes, pauses, full_syncs, torn_scripts;
+    enum { NO_SCRIPT, LEADER_SCRIPT, LONG_SCRIPT } script; /* a client's long one yields to the event loop */
+    uint64_t stale_epoch;                                  /* of its last stale claim */
+    uint64_t frozen_ms;                                    /* total */
     bool linked, syncing, loading;
     uint64_t link_down_ms;         /* 0: never connected */
     uint64_t serves_ms, paused_ms; /* serves from, paused until */
+    bool pauses_all;               /* and not only the writes */
     uint64_t held[PROXIES];        /* per proxy, the link with a paused write, or 0 */
     uint64_t up_ms;                /* when it last started or thawed */
     uint64_t stopped_ms;           /* when it last died or froze */
-    bool misdirected;              /* a replica that reports a foreign replication ID */
-};
-
-enum command {
-    CMD_INFO,
-    CMD_PAUSE,
-    CMD_RESUME,
-    CMD_TAKEOVER,
-    CMD_VIEW,
-    CMD_BUMP,
-    CMD_REJOIN,
-    CMD_REBUILD,
-    CMD_RECLAIM,
-    CMD_GRANT, /* this and the rest are subcommands of KW.LEASE */
-    CMD_EXTEND,
-    CMD_PREPARE,
-    CMD_REVOKE,
-    CMD_OFF,
-};
-
-/* A command with its arguments. */
-struct request {
-    enum command command;
-    uint64_t expiry_ms; /* of a script, by the node's clock; otherwise 0 */
-    unsigned run;       /* the process that TAKEOVER is for */
-    uint64_t serial, tag, epoch, stamp, offset;
-    kw_node_id ids[SHARD_NODES_MAX];
-    unsigned id_count, members;
-    kw_order order;
-    bool keeps_keys; /* of REJOIN */
+    bool was_promoted;             /* since the slot map last made it a primary */
+    bool disk_is_full;
+    bool misdirected; /* a replica that reports a foreign replication ID */
 };
 
 void nodes_start(void);
@@ -132,25 +122,28 @@ void node_kill(int nth);
 void node_freeze(int nth);
 void node_thaw(int nth);
 void node_restart(int nth, bool with_data);
-void node_info(int nth, struct kw_node_info *info);
 /* Returns the node's clock, which is skewed. */
 uint64_t node_clock_ms(int nth);
-/* Runs the command. Returns NULL, or an error reply. REVOKE sets `result`. */
-const char *node_run(int nth, const struct request *request, long long *result);
+/* Returns the time without the node's freezes. */
+uint64_t node_running_ms(int nth);
 /* Starts or heals a partition around the node. Nodes that are cut off reach each other, and the proxies reach all. */
 void node_set_partitioned(int nth, bool cut_off, bool hidden);
 void node_set_stalled(int nth, bool stalled);
+/* Ends a migration, so that the module has no snapshot of the node's slots until its next tick. */
+void node_end_migration(int nth);
+/* Starts a script that writes at its start and at its end, if the node accepts writes. */
+void node_start_script(int nth, unsigned duration_ms);
+/* Makes a replica skip a write. Returns false if it receives none. */
+bool node_reject_write(int nth);
 bool nodes_are_connected(int one, int other);
 unsigned node_offset(int nth);
 unsigned node_replid(int nth);
+uint64_t node_epoch(int nth);
+unsigned node_count_replicas(int nth);
 bool node_has_slots(int nth);
-void node_drop_slots(int nth);
-void node_restore_slots(int nth);
-void node_follow(int nth, int master);
-/* Returns NULL, or an error reply. */
-const char *node_take_over(int nth);
-/* Makes a replaced primary claim its whole shard with the highest epoch. */
-void node_claim_stale(int nth);
+bool node_is_paused(int nth);
+/* Returns true during a script or a load. The node then reads its sockets, but runs no timers. */
+bool node_is_busy(int nth);
 /* Returns true if the node would run a write now. */
 bool node_serves(int nth);
 event_fn node_write; /* a: proxy, b: its link */
@@ -161,18 +154,87 @@ bool node_is_eligible(int nth);
 int node_confirmed(int primary, unsigned count);
 bool history_contains(int item, int head);
 
-/* ---- The module on a Redis node */
+/* The effects of commands and of the cluster bus. */
+void node_replicate(int nth, int master);
+void node_stop_replicating(int nth);
+void node_forget_history(int nth);
+void node_delete_keys(int nth, slot_mask slots);
+void node_flush(int nth);
+void node_pause(int nth, uint64_t duration_ms, bool pauses_all);
+void node_unpause(int nth);
 
-void lease_start(int nth);
-/* Applies or lifts the fence, as the module does in each iteration of the event loop. Returns the node's clock. */
-uint64_t lease_enforce(int nth);
-bool lease_is_missing(int nth);
-/* Returns true if the replica may copy the node that it follows. */
-bool lease_allows_copy(int replica);
-void lease_on_link_up(int nth);
-void lease_change_role(int nth);
-const char *lease_run(int nth, const struct request *request, long long *result);
-void lease_info(int nth, struct kw_node_info *info);
+/* ---- Their node tables and the cluster bus (bus.c) */
+
+/* Returns the slots that node `nth` lists under `owner`, which may be NONE. */
+slot_mask table_slots(int nth, int owner);
+void table_assign(int nth, slot_mask slots, int owner);
+/* Return the owner of the shard's first assigned slot and its epoch, or NONE and 0. */
+int table_owner(int nth, int shard);
+uint64_t table_owner_epoch(int nth, int shard);
+/* Returns false if the node already has the highest epoch. */
+bool table_bump_epoch(int nth);
+void table_follow(int nth, int master);
+
+void bus_start(void);
+/* Sends heartbeats, and opens and closes connections. */
+void bus_tick(int nth);
+void bus_broadcast(int nth);
+void bus_send_module_message(int from, int to, uint8_t type, const char *payload, uint32_t length);
+/* Returns true if node `nth` has its own connection to the peer. */
+bool bus_is_open(int nth, int peer);
+/* Closes that connection, or else the peer's. */
+void bus_close(int nth, int peer, bool is_own);
+/* Reads random connections, without an iteration of the event loop. */
+void bus_read_some(int nth);
+/* Delivers the packets that a freeze or a partition has held. */
+void bus_resume(int nth, unsigned max_delay_ms);
+/* Makes a replaced primary claim its whole shard with the highest epoch, whatever its fence does. */
+void bus_claim_stale(int nth);
+
+/* ---- Their commands (server.c) */
+
+enum { ARGUMENTS_MAX = 16 };
+
+struct rm_string {
+    const char *bytes; /* null-terminated */
+    size_t length;
+};
+
+struct rm_command {
+    int argc;
+    rm_string argv[ARGUMENTS_MAX];
+};
+
+/* Runs a call of a script or of the module, and stores its RESP reply in an empty string. */
+void server_call(int nth, int argc, const char **argv, struct kw_str *reply);
+/* The same for a client's command, in an iteration of the event loop. */
+void server_serve(int nth, int argc, const char **argv, struct kw_str *reply);
+/* Runs a command that ends with NULL in the current iteration. Returns false if it fails. */
+bool server_accepts(int nth, bool is_client, const char **argv);
+/* These return a static string. A field that INFO omits is NULL, and an ID has 40 digits. */
+const char *server_info_field(int nth, const char *field);
+const char *server_decimal(long long number);
+const char *server_id(unsigned number);
+void server_print_field(struct kw_str *text, const char *prefix, const char *name, const char *value);
+
+/* ---- Their module (host.c) */
+
+/* Discards the writes to the lease file that were not synced, or the whole file. */
+void host_boot(int nth, bool is_new);
+/* Replaces the node's copy of the module with a fresh one. */
+void host_load(int nth);
+void host_fire(int nth, uint64_t event, uint64_t phase);
+/* These begin and end an iteration of the event loop. A busy server tells its modules of neither. */
+void host_wake(int nth);
+void host_sleep(int nth);
+void host_filter(int nth, rm_command *command);
+void host_run_command(int nth, rm_command *command, struct kw_str *reply);
+void host_receive(int nth, int sender, uint8_t type, const unsigned char *payload, uint32_t length);
+void host_print_info(int nth, struct kw_str *text);
+/* Returns the replication offset up to which the lease file vouches for the append-only file, or else INT64_MAX. */
+long long host_recorded_offset(int nth);
+/* Returns true if the lease has ended by the node's clock, whether or not the module has noticed. */
+bool host_lacks_lease(int nth);
 
 /* ---- Proxies and their clients */
 
@@ -210,6 +272,10 @@ void leader_request_failover(int from, int to, bool force);
 void service_notify(int node);
 /* Records that the node stops responding now. */
 void service_mark_last_reply(int node);
+/* Runs the commands that the node has postponed during a pause. */
+void service_resume_commands(int node);
+/* Makes the leader compare the slot map with the nodes. */
+event_fn service_observe;
 bool service_is_idle(void);
 
 struct sim {
@@ -219,9 +285,9 @@ struct sim {
     unsigned durable;    /* durability level; 0 disables it */
     bool verbose;        /* print traces */
     bool planned_only, reliable, writes, healed;
-    bool slots_unsettled; /* as in a migration, so only the leader can restore a demoted primary */
-    bool slow_gossip;     /* between the nodes, and to the observer */
-    bool freeze_promoted; /* the first promoted replica freezes immediately */
+    bool is_recent_server; /* it behaves like Redis 8 instead of 7.0 */
+    bool slow_gossip;      /* between the nodes, and to the observer */
+    bool freeze_promoted;  /* the first promoted replica freezes immediately */
     enum { FREEZE_NEVER, FREEZE_CHOSEN, FREEZE_PROMOTED } freeze_at; /* when the first candidate freezes permanently */
     enum defect {
         NO_DEFECT,
@@ -234,6 +300,7 @@ struct sim {
         REUSES_TERM,
         IGNORES_UNRECORDED,
         STAYS_DEMOTED,
+        TRUSTS_ITS_ROLE,
     } defect; /* a mutation */
     const char *violation;
     struct process processes[METAS + NODES_MAX];
@@ -253,7 +320,7 @@ struct sim {
     int leader; /* or NONE */
     struct kw_map *map;
     struct kw_failover_op op;
-    uint64_t op_version;
+    uint64_t op_version, op_began_ms;
     int primary[SHARDS_MAX];
     uint64_t epochs[SHARDS_MAX]; /* of these primaries */
     unsigned pushes;
@@ -261,14 +328,16 @@ struct sim {
     unsigned steps, begun;    /* records of the current operation, and operations started */
     /* The last promotion in each shard. */
     struct promotion {
-        int node, head;
+        int node, predecessor, head;
         uint64_t nth;
         enum kw_failover_reason reason;
     } promotions[SHARDS_MAX];
     unsigned requested, replied, succeeded; /* manual failovers */
     event_fn *at_finish;                    /* runs once, in time to write to the entry that ends a failover */
     void (*at_takeover)(int nth);           /* runs once, just before a promotion */
-    bool delays_grant;                      /* the next grant takes seconds to arrive, and its leader is deposed */
+    unsigned extra_ms;                      /* before the faults end, for one that takes long */
+    bool has_rejected_write;
+    bool delays_grant; /* the next grant takes seconds to arrive, and its leader is deposed */
     unsigned faults_left, faults;
     struct item items[ITEMS_MAX]; /* must be last, since it is not cleared between seeds */
 };
@@ -278,6 +347,7 @@ int node_index(const char *id);
 
 /* Invariant checks, defined by the test. */
 void check_takeover(int node);
+void check_repeated_takeover(int node, int claimant);
 void check_ack(const struct item *item);
 void check_record(void);
 void check_map(void);

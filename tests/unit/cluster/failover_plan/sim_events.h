@@ -4,6 +4,6 @@
 #include "sim.h"
 
 void sim_run(uint64_t duration_ms);
-/* Delivers the process's deferred events in order. Those whose handler is `late` are delayed by `late_ms`. */
-void sim_thaw(int process, event_fn *late, unsigned late_ms);
+/* Delivers the process's deferred events in order. */
+void sim_thaw(int process);
 void sim_clear_events(void);
