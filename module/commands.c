@@ -13,9 +13,9 @@
 #include "module/families.h"
 #include "module/family_move.h"
 #include "module/filter/filter.h"
+#include "module/lease/fence.h"
 #include "module/lease/lease.h"
-#include "module/lease/orders.h"
-#include "module/lease/stop_serving.h"
+#include "module/lease/order.h"
 #include "module/lib/slots.h"
 #include "module/migration_guards.h"
 #include "module/mover/slot_copies.h"
@@ -191,8 +191,8 @@ bool kw_commands_register(rm_context *context) {
         {"kw.locked.multi", locked_command, "fast"},
         {"kw.locked.no-lease", locked_command, "fast"},
         {"kw.collision", kw_collision_command, "fast no-auth"},
-        {"kw.unleased", kw_unleased_command, "fast no-auth allow-stale allow-loading allow-busy"},
-        {"kw.managed", kw_managed_command, "fast no-auth allow-stale"},
+        {"kw.unleased", kw_fence_unleased_command, "fast no-auth allow-stale allow-loading allow-busy"},
+        {"kw.managed", kw_order_managed_command, "fast no-auth allow-stale"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
         {"kw.pause", pause_command, "admin deny-script allow-stale allow-loading"},
         {"kw.create", create_command, "write fast"},

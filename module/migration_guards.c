@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "module/lease/stop_serving.h"
+#include "module/lease/fence.h"
 #include "module/lib/assert.h"
 #include "module/lib/slots.h"
 #include "module/server/arguments.h"

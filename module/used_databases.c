@@ -13,7 +13,7 @@
 #include <stdio.h>
 
 #include "base/database_tags.h"
-#include "module/lease/stop_serving.h"
+#include "module/lease/fence.h"
 #include "module/lib/resp.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"

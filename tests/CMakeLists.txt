@@ -34,7 +34,7 @@ if(KEYWAY_TESTS)
     endif()
   endforeach()
   foreach(name test_failover_plan test_lease_rule)
-    target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease/grant_and_expiry_rules.c)
+    target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease/rule.c)
   endforeach()
   # The failover simulator loads one copy of the lease for each node, from the directory of its own program.
   set(entry unit/cluster/failover_plan/module/entry.c)

@@ -23,7 +23,7 @@ enum {
     KW_SYNC_LAG_MS = 1000,
     KW_SYNC_LOSS_S = 2, /* the most that a member lacks of its primary's writes */
     KW_SYNC_SAMPLES = 12,
-    KW_SYNC_EXTENSION_MS = 1850, /* a lease (module/lease/validity.h), and a margin for the rates of the clocks */
+    KW_SYNC_EXTENSION_MS = 1850, /* a lease (module/lease/rule.h), and a margin for the rates of the clocks */
 };
 
 /* What a leader remembers about a replica. Zeroed for a new leader. */

@@ -11,7 +11,7 @@ enum kw_health {
     KW_HEALTH_GONE,         /* the process exited: connections are refused, or a new process replies */
 };
 
-/* The lease that keyway.so enforces on a primary (module/lease/validity.h). */
+/* The lease that keyway.so enforces on a primary (module/lease/rule.h). */
 enum kw_lease_status {
     KW_LEASE_OFF,     /* the node serves without one, or lacks the module */
     KW_LEASE_HELD,    /* also the status of a replica whose lease is enabled */
@@ -24,7 +24,7 @@ enum kw_lease_status {
 
 enum { KW_RUN_ID_LEN = 40 };
 
-/* See module/lease/validity.h. */
+/* See module/lease/rule.h. */
 struct kw_node_order {
     long long term;                   /* 0 if the node has no order */
     long long synced_term;            /* the latest one whose primary this process has copied, or 0 */
@@ -72,7 +72,7 @@ struct kw_node_info {
     enum kw_lease_status lease;
     long long failed_safety_steps;            /* a mask; see base/safety_steps.h */
     long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */
-    long long lease_serial, lease_tag;        /* identify the last grant; see module/lease/lease_messages.c */
+    long long lease_serial, lease_tag;        /* identify the last grant; see module/lease/lease.c */
     long long lease_stamp;                    /* the time on the lease's clock */
     long long awaits_replicas;                /* 1 if a client, such as a transaction, has just sent WAIT */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */

@@ -12,7 +12,7 @@
 /* A node that has loaded a compatible module has a line in INFO that starts with this text. */
 #define KW_MODULE_INFO_LINE "module:name=keyway,ver=" KW_MODULE_TEXT(KW_MODULE_VERSION) ","
 
-/* The command that controls a primary's lease. See module/lease/lease_messages.c. */
+/* The command that controls a primary's lease. See module/lease/lease.c. */
 #define KW_LEASE_COMMAND "KW.LEASE"
 
 /* The fix for a node without the module, as a sentence. */

@@ -1,6 +1,6 @@
 /*
  * Keeps each shard's in-sync set in the slot map (cluster/failover/in_sync_rules.h), and passes it to the primary as
- * the members of its lease (module/lease/validity.h). The leader runs this after every change of a probe or of the map.
+ * the members of its lease (module/lease/rule.h). The leader runs this after every change of a probe or of the map.
  *
  * The primary's members always include the committed set. A replica leaves the map first and the lease second, and
  * joins in the opposite order. A grant follows a quorum read, and is void if the node has had another one since the
@@ -24,7 +24,7 @@
 
 enum { LAGGING_POLL_MS = 25 }; /* for the primary's offset, while transactions wait for extensions */
 enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, GRANT_ARGS = 8, PREPARE_ARGS = 4 };
-enum { PEERS_MAX = 64 }; /* as in module/lease/orders.h */
+enum { PEERS_MAX = 64 }; /* as in module/lease/order.h */
 
 /* The replicas of every primary, as linked lists of indexes into the map. -1 ends a list. */
 struct shards {

@@ -24,7 +24,7 @@ struct kw_map_node {
     long long owed_offset;
     /* Of such a member, or a replica outside the set: the Unix time until which it had its shard's writes; or 0. */
     uint64_t left_ms;
-    /* Of a primary: the number of its shard's order (module/lease/validity.h), or 0 if gossip decides the roles. */
+    /* Of a primary: the number of its shard's order (module/lease/rule.h), or 0 if gossip decides the roles. */
     long long term;
     /* Of a replica: it has been a primary, or may have been promoted, and has not rejoined. It may still claim slots.
      */

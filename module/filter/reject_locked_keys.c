@@ -1,5 +1,5 @@
 /*
- * Decides whether a command conflicts with a lock (txn/key_locks.h) or with the fence (lease/stop_serving.h), and
+ * Decides whether a command conflicts with a lock (txn/key_locks.h) or with the fence (lease/fence.h), and
  * rewrites it into one that fails. docs/internals/module.md lists the rejected commands and their errors.
  */
 #include <inttypes.h>
@@ -8,7 +8,7 @@
 #include "base/module_version.h"
 #include "module/filter/filter.h"
 #include "module/filter/request.h"
-#include "module/lease/stop_serving.h"
+#include "module/lease/fence.h"
 #include "module/lib/assert.h"
 #include "module/mover/followed_keys.h"
 #include "module/server/arguments.h"

@@ -14,10 +14,15 @@
  *
  * 'propagation-error-behavior panic-on-replicas' would also prevent the acknowledgment, but it crashes the replica, and
  * the restart then deletes its keys in the same way.
+ *
+ * A primary that is demoted during a script diverges too, because its offset omits the script's writes.
  */
+#include "module/lease/divergence.h"
+
+#include "module/lease/fence.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
-#include "module/lease/stop_serving.h"
+#include "module/lib/sm.h"
 #include "module/server/calls.h"
 #include "module/server/clock.h"
 #include "module/server/info.h"
@@ -27,81 +32,173 @@
 /* A lasting cause, such as a renamed command, must not keep the primary busy with full synchronizations. */
 static const uint64_t REPAIR_INTERVAL_US = 5ULL * 60 * 1000 * 1000;
 
-bool kw_script_is_demoted;
+/* Whether the node has every write of its primary's stream. The lease file stores whether it is intact. */
+typedef enum {
+    STREAM_INTACT,
+    STREAM_REJECTED, /* the replica lacks a write */
+    STREAM_LEFT,     /* this process has also left the history since */
+} stream_state;
 
-static bool was_fenced;        /* when the running script began */
-static bool has_own_writes;    /* a script may have left writes that no other node has */
-static long long known_errors; /* the last value of the counter, which CONFIG RESETSTAT lowers */
-static bool has_left;          /* this process has left the history since it diverged */
-static bool is_copying;        /* the current load is a full synchronization */
-static bool is_replaying;      /* Valkey loads its own file, and may reject the records of old slot imports */
-static uint64_t next_repair_us;
+/* Whether the node has writes that its own stream lacks. */
+typedef enum {
+    SCRIPT_REPLICATED,
+    SCRIPT_DEMOTED,      /* the running script began on a primary, and the node is a replica now */
+    SCRIPT_UNREPLICATED, /* it has ended there, and may have left writes that no other node has */
+} script_state;
+
+static struct divergence {
+    stream_state stream;
+    script_state script;
+    enum {
+        LOAD_OTHER,  /* or none */
+        LOAD_COPY,   /* a full synchronization */
+        LOAD_REPLAY, /* Valkey loads its own file, and may reject the records of old slot imports */
+    } load;
+    bool was_fenced;        /* when the running script began */
+    long long known_errors; /* the last value of the counter, which CONFIG RESETSTAT lowers */
+    uint64_t next_repair_us;
+} divergence;
+
+bool kw_divergence_script_is_demoted;
+
+/* ---- states */
+
+static void check_stream(const void *object) {
+    const struct divergence *self = object;
+    KW_MODULE_ASSERT((self->stream != STREAM_INTACT) == (kw_lease_file->is_diverged != 0));
+    KW_MODULE_ASSERT(self->stream != STREAM_LEFT || !kw_server_is_replica());
+}
+
+static void check_script(const void *object) {
+    const struct divergence *self = object;
+    KW_MODULE_ASSERT(kw_divergence_script_is_demoted == (self->script == SCRIPT_DEMOTED));
+    KW_MODULE_ASSERT(self->script == SCRIPT_REPLICATED || kw_server_is_replica());
+    KW_MODULE_ASSERT(self->script != SCRIPT_DEMOTED || (kw_server_is_in_script() && !self->was_fenced));
+}
+
+/* Only a full synchronization or a promotion leads back to STREAM_INTACT. */
+static const struct kw_sm stream_sm = {
+    .next[STREAM_INTACT] = KW_SM_BIT(STREAM_REJECTED),
+    .next[STREAM_REJECTED] = KW_SM_BIT(STREAM_LEFT) | KW_SM_BIT(STREAM_INTACT),
+    .next[STREAM_LEFT] = KW_SM_BIT(STREAM_INTACT),
+    .invariant = check_stream,
+};
+
+static const struct kw_sm script_sm = {
+    .next[SCRIPT_REPLICATED] = KW_SM_BIT(SCRIPT_DEMOTED),
+    .next[SCRIPT_DEMOTED] = KW_SM_BIT(SCRIPT_REPLICATED) | KW_SM_BIT(SCRIPT_UNREPLICATED),
+    .next[SCRIPT_UNREPLICATED] = KW_SM_BIT(SCRIPT_REPLICATED),
+    .invariant = check_script,
+};
+
+/* Without the file, a replica that rejected a write and then restarted would pass for a complete copy. */
+static void enter_stream(stream_state state) {
+    bool is_diverged = state != STREAM_INTACT;
+    if (is_diverged != (kw_lease_file->is_diverged != 0)) kw_lease_file_save_diverged(is_diverged);
+    KW_MODULE_SM_MOVE(&stream_sm, &divergence, stream, state);
+}
+
+static void enter_script(script_state state) {
+    kw_divergence_script_is_demoted = state == SCRIPT_DEMOTED;
+    KW_MODULE_SM_MOVE(&script_sm, &divergence, script, state);
+}
+
+/* The file is loaded when the process starts, and again after CLUSTER RESET. */
+static void follow_lease_file(void) {
+    bool is_diverged = kw_lease_file->is_diverged != 0;
+    if (is_diverged != (divergence.stream != STREAM_INTACT))
+        enter_stream(is_diverged ? STREAM_REJECTED : STREAM_INTACT);
+}
+
+/* ---- rejected writes */
 
 /* Returns true if the counter has changed to a value other than 0 since the last call. */
 static bool has_new_errors(void) {
     long long errors = kw_info_rejected_replication();
-    bool changed = errors > 0 && errors != known_errors;
-    known_errors = errors;
+    bool changed = errors > 0 && errors != divergence.known_errors;
+    divergence.known_errors = errors;
     return changed;
 }
 
 bool kw_divergence_check(void) {
     if (!kw_node_own_id()[0]) return false;
-    if (has_new_errors() && !is_replaying && kw_node_primary_id()[0] && !kw_lease_file->is_diverged) {
+    follow_lease_file();
+    bool has_primary = kw_node_primary_id()[0] != '\0';
+    bool has_rejected = has_new_errors() && divergence.load != LOAD_REPLAY;
+    if (has_rejected && has_primary && divergence.stream == STREAM_INTACT) {
         rm.Log(kw_context, "warning",
                "This replica has rejected a write of its primary. It confirms no writes and is not promoted "
                "automatically until a full synchronization. If the primary runs a newer release, upgrade this node.");
-        kw_lease_file_save_diverged(true);
+        enter_stream(STREAM_REJECTED);
     }
-    return kw_node_primary_id()[0] && kw_lease_file->is_diverged;
+    return has_primary && divergence.stream != STREAM_INTACT;
 }
 
+/* The request follows the rejected write in the stream. A reply would make that write durable without a copy. */
 void kw_divergence_on_replconf(rm_command *replconf) {
     if (kw_replication_is_ack_request(replconf) && kw_divergence_check()) kw_replication_ignore_ack_request(replconf);
 }
 
-/* A script has served no write if the node is paused, as in a planned failover, or was fenced, as for rejoin.lua. */
+/* ---- demoted scripts */
+
+/*
+ * A script has served no write if the node is paused, as in a planned failover, or was fenced, as for rejoin.lua. A
+ * full synchronization would then only cost the shard a copy of its data.
+ */
 void kw_divergence_on_role_change(bool was_primary) {
-    if (kw_server_is_in_script() && !rm.AvoidReplicaTraffic())
-        kw_script_is_demoted = kw_server_is_replica() && (kw_script_is_demoted || (was_primary && !was_fenced));
-    has_own_writes &= kw_server_is_replica();
+    bool may_have_written = kw_server_is_in_script() && !rm.AvoidReplicaTraffic();
+    if (kw_server_is_replica()) {
+        bool interrupts_script = may_have_written && was_primary && !divergence.was_fenced;
+        if (interrupts_script && divergence.script == SCRIPT_REPLICATED) enter_script(SCRIPT_DEMOTED);
+        return;
+    }
+    /* A primary replicates the running script after all. The writes of an earlier one are its data from now on. */
+    bool is_restored = divergence.script == SCRIPT_DEMOTED && may_have_written;
+    if (is_restored || divergence.script == SCRIPT_UNREPLICATED) enter_script(SCRIPT_REPLICATED);
 }
 
 /*
  * A server replicates a script's writes when the script ends, and only if it is still a primary. Otherwise, its offset
- * omits them, and a partial resynchronization in either direction would leave the nodes with different data.
+ * omits them. If the leader restores the node, its replicas would continue from that offset, and never get those
+ * writes. If the node was replaced, it would continue from its successor, and keep writes that the shard has lost.
  */
 void kw_divergence_between_scripts(void) {
-    was_fenced = kw_fenced;
-    if (!kw_script_is_demoted) return;
-    kw_script_is_demoted = false;
-    has_own_writes = kw_server_is_replica();
+    divergence.was_fenced = kw_fenced;
+    if (divergence.script != SCRIPT_DEMOTED) return;
+    enter_script(kw_server_is_replica() ? SCRIPT_UNREPLICATED : SCRIPT_REPLICATED);
     kw_replication_change_history();
 }
 
+/* ---- repair */
+
 /* The cluster's timer makes the node replicate again. After a forced promotion, its data is the shard's data. */
 void kw_divergence_tick(void) {
-    if (has_own_writes && kw_lease->replica) kw_lease_leave_history(); /* its link still has the former ID */
+    /* The link to the primary still has the former ID, so it would continue without a full synchronization. */
+    if (divergence.script == SCRIPT_UNREPLICATED && kw_lease->replica) kw_lease_leave_history();
     if (!kw_divergence_check()) {
-        if (kw_lease_file->is_diverged) kw_lease_file_save_diverged(false);
-        has_left = false;
+        if (divergence.stream != STREAM_INTACT) enter_stream(STREAM_INTACT);
         return;
     }
-    if (has_left || !kw_server_is_replica()) return;
+    if (divergence.stream == STREAM_LEFT || !kw_server_is_replica()) return;
     kw_lease_leave_history();
-    has_left = !kw_server_is_replica();
+    if (!kw_server_is_replica()) enter_stream(STREAM_LEFT);
+}
+
+static void on_copied(void) {
+    (void)has_new_errors(); /* they concern the data that was replaced */
+    follow_lease_file();
+    if (divergence.script == SCRIPT_UNREPLICATED) enter_script(SCRIPT_REPLICATED);
+    if (divergence.stream == STREAM_INTACT) return;
+    divergence.next_repair_us = kw_server_clock_us() + REPAIR_INTERVAL_US;
+    enter_stream(STREAM_INTACT);
 }
 
 void kw_divergence_on_loading(uint64_t phase) {
-    if (phase == RM_LOADING_ENDED && is_copying) {
-        (void)has_new_errors(); /* they concern the data that was replaced */
-        if (kw_lease_file->is_diverged) next_repair_us = kw_server_clock_us() + REPAIR_INTERVAL_US;
-        if (kw_lease_file->is_diverged) kw_lease_file_save_diverged(false);
-        has_left = has_own_writes = false;
-    }
-    if (is_replaying) (void)has_new_errors();
-    is_replaying = phase == RM_LOADING_FROM_AOF && kw_info_is_valkey();
-    is_copying = phase == RM_LOADING_FROM_PRIMARY;
+    if (phase == RM_LOADING_ENDED && divergence.load == LOAD_COPY) on_copied();
+    if (divergence.load == LOAD_REPLAY) (void)has_new_errors();
+    divergence.load = LOAD_OTHER;
+    if (phase == RM_LOADING_FROM_AOF && kw_info_is_valkey()) divergence.load = LOAD_REPLAY;
+    if (phase == RM_LOADING_FROM_PRIMARY) divergence.load = LOAD_COPY;
 }
 
 /* Returns the major and minor version as one number. */
@@ -110,7 +207,7 @@ static int own_release(void) {
 }
 
 int kw_divergence_newest_source(void) {
-    return kw_server_clock_us() < next_repair_us ? 0 : own_release();
+    return kw_server_clock_us() < divergence.next_repair_us ? 0 : own_release();
 }
 
 bool kw_divergence_may_copy(kw_text newest_source) {

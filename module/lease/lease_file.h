@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "module/lease/validity.h"
+#include "module/lease/rule.h"
 #include "module/lib/slots.h"
 
 typedef struct {

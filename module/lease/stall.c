@@ -3,7 +3,9 @@
  * replies only between iterations of its event loop, so no later write was acknowledged before the end of the stall.
  * The metadata leader needs this to tell lost writes from unacknowledged ones (meta/failover/measure_lost_writes.c).
  */
-#include "module/lease/lease.h"
+#include "module/lease/stall.h"
+
+#include "module/lease/aof.h"
 #include "module/server/clock.h"
 #include "module/server/node_table.h"
 

@@ -1,7 +1,7 @@
 /* A message consists of bulk strings: the round's ID, that of the target's previous round, and the entries. */
 #include "module/mover/transfer.h"
 
-#include "module/lease/stop_serving.h"
+#include "module/lease/fence.h"
 #include "module/lib/resp.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
@@ -56,7 +56,7 @@ static kw_text call(kw_arena *arena, kw_list argv, unsigned flags KW_UNUSED) {
 int kw_transfer_command(rm_context *context, rm_string **argv, int argc, kw_transfer_fn *run) {
     if (!(rm.GetContextFlags(context) & RM_IS_CLUSTER))
         return rm.ReplyWithError(context, "ERR this is not a cluster node");
-    if (kw_fenced) return kw_unleased_command(context, argv, argc);
+    if (kw_fenced) return kw_fence_unleased_command(context, argv, argc);
     kw_arena arena = {0};
     kw_buffer args = {.arena = &arena};
     for (int i = 0; i < argc; i++) kw_buffer_push(&args, kw_text_of(argv[i]));

@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "module/lease/stop_serving.h"
+#include "module/lease/fence.h"
 #include "module/lib/assert.h"
 #include "module/lib/resp.h"
 #include "module/lib/slots.h"
@@ -395,7 +395,7 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
         return rm.ReplyWithError(context, "ERR steps cannot be nested");
     if (!paused && argc != 2) return rm.WrongArity(context);
     if (!paused && in_script && !kw_script_access_admit(context, remove_proxy_secret(&args[1]))) return RM_OK;
-    if (!paused && kw_fenced) return kw_unleased_command(context, argv, argc);
+    if (!paused && kw_fenced) return kw_fence_unleased_command(context, argv, argc);
     KW_MODULE_ASSERT(!current.context);
     current.context = context;
     current.may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic() && !kw_text_is(args[0], "kw.step_ro");

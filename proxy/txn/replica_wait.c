@@ -98,7 +98,7 @@ static bool members_have(const struct kw_node *node, struct kw_arg info, uint64_
 }
 
 /* Returns true if the last member lags, but is not promoted without the writes up to `offset`
- * (module/lease/validity.h). */
+ * (module/lease/rule.h). */
 static bool is_covered(const char *info, uint64_t offset) {
     long long covered = kw_redis_info_number(info, "keyway_covered_offset");
     return covered > 0 && (uint64_t)covered >= offset;

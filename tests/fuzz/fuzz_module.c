@@ -22,7 +22,7 @@
 #include <string.h>
 
 #include "module/filter/filter.h"
-#include "module/lease/stop_serving.h"
+#include "module/lease/fence.h"
 #include "module/lib/assert.h"
 #include "module/lib/resp.h"
 #include "module/server/arguments.h"

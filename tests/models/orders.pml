@@ -1,5 +1,5 @@
 /*
- * A model of the orders (module/lease/validity.h), for spin. One shard has three nodes, and node 0 is its first primary.
+ * A model of the orders (module/lease/rule.h), for spin. One shard has three nodes, and node 0 is its first primary.
  * tests/models/check.sh runs it.
  *
  * Each step is atomic, and any step may be postponed forever. Every order that was ever issued can arrive at any time.

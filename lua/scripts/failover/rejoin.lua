@@ -8,7 +8,7 @@
 local own_line = redis.call('CLUSTER', 'NODES'):match('[^\n]*myself[^\n]*')
 local has_slots = own_line:match('connected.*'):find(' %d')
 
--- Without a lease, Valkey may ignore the cluster bus until its migrations end (module/lease/stop_serving.c). Unlike SETSLOT, DELSLOTS can
+-- Without a lease, Valkey may ignore the cluster bus until its migrations end (module/lease/fence.c). Unlike SETSLOT, DELSLOTS can
 -- end them in a script. The node then needs a moment to hear of its successor, so the caller tries again.
 local open_slot = has_slots and '(%d+)%-[<>]%-' or '(%d+)%-<%-'
 local lease = redis.call('INFO', 'keyway'):match('keyway_lease:(%a+)')

@@ -1,4 +1,4 @@
-"""A node records the size of its append-only file before a confirmation leaves it, and does so cheaply (module/lease/aof_record.c).
+"""A node records the size of its append-only file before a confirmation leaves it, and does so cheaply (module/lease/aof.c).
 test_lease.py covers the use of that record after a crash.
 """
 

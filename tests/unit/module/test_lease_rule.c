@@ -7,7 +7,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "module/lease/validity.h"
+#include "module/lease/rule.h"
 
 enum { START_MS = 10000, END_MS = START_MS + KW_RULE_LEASE_MS, OFFSET = 100 };
 

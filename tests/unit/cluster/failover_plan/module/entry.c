@@ -7,9 +7,12 @@
 #include <stdlib.h>
 #include <time.h>
 
+#include "module/lease/aof.h"
+#include "module/lease/fence.h"
+#include "module/lease/identity.h"
 #include "module/lease/lease.h"
-#include "module/lease/orders.h"
-#include "module/lease/stop_serving.h"
+#include "module/lease/order.h"
+#include "module/lease/stall.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/clients.h"
@@ -104,8 +107,8 @@ static void filter(rm_command *command) {
 static int run_command(rm_context *context, rm_string **argv, int argc) {
     kw_text name = kw_text_of(argv[0]);
     if (kw_text_is(name, "kw.lease")) return kw_lease_command(context, argv, argc);
-    if (kw_text_is(name, "kw.managed")) return kw_managed_command(context, argv, argc);
-    if (kw_text_is(name, "kw.unleased")) return kw_unleased_command(context, argv, argc);
+    if (kw_text_is(name, "kw.managed")) return kw_order_managed_command(context, argv, argc);
+    if (kw_text_is(name, "kw.unleased")) return kw_fence_unleased_command(context, argv, argc);
     if (kw_text_is(name, "kw.locked")) return rm.ReplyWithError(context, "LOADING");
     return rm.ReplyWithSimpleString(context, "OK"); /* the commands of other features have nothing to do here */
 }

@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <sys/types.h>
 
-#include "module/lease/validity.h"
+#include "module/lease/rule.h"
 #include "module/server/api.h"
 
 /* What the lease gets from the operating system. A node has only one file, so these take no path or descriptor. */

@@ -9,6 +9,8 @@
  * record is not synced, so it proves that a file is complete only if the host has not booted since. A primary that
  * cannot store it confirms nothing.
  */
+#include "module/lease/aof.h"
+
 #include <stdio.h>
 
 #include "module/lease/lease.h"

@@ -1,5 +1,5 @@
 /* The lease's transitions. tests/models/lease.pml checks the protocol, and the failover simulator runs this code. */
-#include "module/lease/validity.h"
+#include "module/lease/rule.h"
 
 #include <string.h>
 

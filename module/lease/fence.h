@@ -3,10 +3,12 @@
 
 #include "module/server/api.h"
 
-extern bool kw_fenced; /* the filter must reject commands that use keys; only stop_serving.c changes it */
+extern bool kw_fenced; /* the filter must reject commands that use keys; only fence.c changes it */
 
-extern long long kw_fence_count;    /* how often this process has rejected clients for lack of a lease */
-extern long long kw_fence_restores; /* how often it has taken dropped slots back */
+/* Returns how often this process has rejected clients for lack of a lease. */
+long long kw_fence_count(void);
+/* Returns how often it has taken dropped slots back. */
+long long kw_fence_restores(void);
 
 /* Fences the node, or keeps it fenced. `after_stall` pauses the clients instead of rejecting their commands. */
 void kw_fence_apply(bool after_stall, uint64_t now_ms);
@@ -20,5 +22,5 @@ void kw_fence_close_links(void);
 void kw_fence_on_peer_restore(const char *peer);
 /* Protects the keys of the dropped slots, and makes the next kw_fence_apply() look for new claims. */
 void kw_fence_on_loading(void);
-/* The filter's replacement for PSYNC and SCAN. Replicas and proxies treat its error as temporary, and retry. */
-rm_command_fn kw_unleased_command;
+/* KW.UNLEASED, the filter's replacement for PSYNC and SCAN. Replicas and proxies retry after its error. */
+rm_command_fn kw_fence_unleased_command;

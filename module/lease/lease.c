@@ -1,6 +1,6 @@
 /*
- * Runs the lease (validity.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
- * has no lease, stop_serving.c keeps it from serving and from claiming its slots.
+ * Runs the lease (rule.h) on a cluster node: the messages on the cluster bus, the server's events, KW.LEASE, and INFO.
+ * When a primary has no lease, fence.c keeps it from serving and from claiming its slots.
  *
  *   KW.LEASE GRANT serial tag epoch term primary count [peer ...]   INFO returns the serial and the tag
  *   KW.LEASE EXTEND serial stamp offset member     on behalf of a member that lags; INFO returns the stamp
@@ -15,9 +15,14 @@
 #include <endian.h>
 #include <string.h>
 
+#include "module/lease/aof.h"
+#include "module/lease/divergence.h"
+#include "module/lease/fence.h"
+#include "module/lease/identity.h"
 #include "module/lease/lease_file.h"
-#include "module/lease/orders.h"
-#include "module/lease/stop_serving.h"
+#include "module/lease/order.h"
+#include "module/lease/stall.h"
+#include "module/lease/takeover.h"
 #include "module/lib/assert.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
@@ -26,6 +31,7 @@
 #include "module/server/name_map.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
+#include "module/server/safety_steps.h"
 #include "module/server/settings.h"
 #include "module/server/stable_slots.h"
 
@@ -47,10 +53,6 @@ static uint64_t waited_ms;   /* about when a client last sent WAIT */
 static uint64_t granted_tag; /* lets the leader recognize its grant; 0 if the members are not from one */
 static bool is_linked;       /* to the primary in the node table */
 static uint64_t synced_term; /* the latest one whose primary this replica has copied */
-
-static kw_name_map reported_terms;  /* this node's term at the last report of each replica */
-static unsigned unleased_takeovers; /* attempts during the running script */
-static bool awaits_grant;           /* the members are from PREPARE, so the first one is the former primary */
 
 const char *kw_lease_primary_id(void) {
     return rule.order.term ? rule.order.primary.bytes : kw_node_primary_id();
@@ -122,7 +124,7 @@ static void on_report(const kw_node_id *sender, const unsigned char *payload, ui
     kw_replication_info own = kw_info_replication(false);
     bool same_history = memcmp(theirs.history, own.history, sizeof own.history) == 0;
     kw_order_on_report(sender);
-    (void)kw_names_set(&reported_terms, (kw_text){sender->bytes, KW_RULE_ID_LEN}, rule.order.term);
+    kw_takeover_on_report(sender);
     kw_rule_sample(&rule, own.offset, now);
     kw_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1, now);
     if (lacks_lease(kw_rule_status_at(&rule, now)) && !kw_server_is_busy() && !rule.demoted)
@@ -169,8 +171,8 @@ static void announce_restore(void) {
     static long long announced;
     static uint64_t ticks;
     static uint32_t token;
-    if (announced != kw_fence_restores) {
-        announced = kw_fence_restores;
+    if (announced != kw_fence_restores()) {
+        announced = kw_fence_restores();
         ticks = 0;
         rm.GetRandomBytes((unsigned char *)&token, sizeof token);
     }
@@ -247,19 +249,6 @@ static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
 
 /* ---- server events */
 
-/*
- * A script can outlast the lease, and must still finish, because the leader would restore the node with half of its
- * writes. The takeover renews no lease. But the claimant may be this node's successor, whose order has not arrived.
- * That is likely for a member, for any node that has been its replica in this term, and for one that claims again.
- */
-static bool may_take_over_again(uint64_t now) {
-    if (kw_rule_status_at(&rule, now) == KW_RULE_HELD) return true;
-    for (unsigned i = awaits_grant ? 1 : 0; i < rule.member_count; i++)
-        if (strcmp(rule.members[i].id.bytes, kw_node_primary_id()) == 0) return false;
-    if (kw_names_get(&reported_terms, (kw_text){kw_node_primary_id(), KW_RULE_ID_LEN}) == rule.order.term) return false;
-    return kw_server_is_in_script() && !kw_fenced && unleased_takeovers++ == 0;
-}
-
 /* A promoted server broadcasts its claim after this event, so the order is ahead of it on each link. */
 void kw_lease_on_role_change(void) {
     role_changed = true;
@@ -269,7 +258,7 @@ void kw_lease_on_role_change(void) {
     kw_divergence_on_role_change(rule.order.term && !rule.replica && !was_demoted);
     uint64_t now = refresh();
     kw_order_announce();
-    if (rule.demoted && !was_demoted && may_take_over_again(now)) kw_order_on_demotion();
+    if (rule.demoted && !was_demoted) kw_takeover_on_demotion(now);
     if (kw_rule_leads(&rule) && !rule.demoted) kw_settled_slots_update_soon();
 }
 
@@ -282,10 +271,10 @@ void kw_lease_on_wait(void) {
     waited_ms = rule.ran_ms;
 }
 
-void kw_lease_enforce(void) {
+/* Applies or lifts the fence. It runs before the server reads its sockets, and never during a command. */
+static void enforce(void) {
     if (!is_cluster) return;
-    unleased_takeovers = 0;
-    if (kw_takeover_is_due) kw_order_take_over_again();
+    kw_takeover_between_scripts();
     if (loaded && !role_changed && (rule.replica || (rule.started && rule.member_count == 0 && !rule.order.term))) {
         kw_fence_lift(rule.replica); /* without reading the clock */
         return;
@@ -299,7 +288,42 @@ void kw_lease_enforce(void) {
     }
 }
 
-bool kw_lease_allows_copy(void) {
+void kw_lease_on_loop(void) {
+    enforce();
+    kw_divergence_between_scripts();
+    kw_fence_close_links();
+    kw_identity_announce();
+    kw_aof_update();
+}
+
+void kw_lease_on_cron(void) {
+    kw_divergence_tick();
+    if (kw_lease_file->is_diverged) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
+    kw_aof_invalidate();
+}
+
+void kw_lease_on_loading(uint64_t phase) {
+    enforce(); /* a node that loads its data reads the cluster bus, but does not run its event loop */
+    kw_fence_on_loading();
+    kw_divergence_on_loading(phase);
+    kw_aof_on_loading(phase == RM_LOADING_ENDED);
+}
+
+void kw_lease_on_shutdown(void) {
+    (void)kw_divergence_check();
+    kw_aof_on_shutdown();
+}
+
+void kw_lease_on_replconf(rm_command *replconf) {
+    kw_identity_check(replconf);
+    kw_aof_on_replconf(replconf);
+    kw_divergence_on_replconf(replconf);
+}
+
+/* PSYNC must not fail with BUSY, because the replica would fall back to SYNC (findings/replica-falls-back-to-sync.sh).
+ */
+bool kw_lease_allows_sync(rm_command *sync) {
+    if (kw_server_is_in_script() && kw_replication_is_psync(sync)) return false;
     return !is_cluster || kw_rule_may_be_copied(&rule, refresh());
 }
 
@@ -349,7 +373,7 @@ static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) 
     if (!kw_lease_file_enable(epoch)) return reply_saved(context, false);
     rule = granted;
     granted_tag = tag;
-    awaits_grant &= rule.replica;
+    kw_takeover_on_grant();
     kw_order_set_peers(peers.ids, peers.count);
     apply_order();
     return reply_saved(context, true);
@@ -362,7 +386,7 @@ static int prepare(rm_context *context, rm_string **argv, int argc) {
         return rm.ReplyWithError(context, "ERR syntax error");
     if (!rule.enabled || !kw_rule_prepare(&rule, term, peers.ids, peers.members))
         return rm.ReplyWithError(context, "ERR this node is not a managed replica, or has a later order");
-    awaits_grant = true;
+    kw_takeover_on_prepare();
     kw_order_set_peers(peers.ids, peers.count);
     apply_order();
     return rm.ReplyWithSimpleString(context, "OK");
@@ -403,7 +427,7 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
 }
 
 /* Bit i of a mask stands for the ith member of the grant. */
-void kw_lease_print_rule(rm_info_context *info) {
+static void print_rule(rm_info_context *info) {
     static const char *const names[] = {
         [KW_RULE_OFF] = "off", [KW_RULE_HELD] = "held", [KW_RULE_EXPIRED] = "expired", [KW_RULE_WAITING] = "waiting"};
     uint64_t now = refresh();
@@ -421,13 +445,22 @@ void kw_lease_print_rule(rm_info_context *info) {
     rm.InfoAddFieldLongLong(info, "lease_members", rule.replica ? 0 : rule.member_count);
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
-    rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count);
+    rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count());
     rm.InfoAddFieldCString(info, "node_id", kw_node_own_id()); /* CLUSTER MYID fails while the node is loading */
     rm.InfoAddFieldLongLong(info, "order_term", (long long)rule.order.term);
     if (rule.order.term) rm.InfoAddFieldCString(info, "order_primary", rule.order.primary.bytes);
     if (kw_node_primary_id()[0]) rm.InfoAddFieldCString(info, "followed_primary", kw_node_primary_id());
     rm.InfoAddFieldLongLong(info, "synced_term", (long long)synced_term);
-    rm.InfoAddFieldLongLong(info, "repeated_takeovers", kw_repeated_takeovers);
+    rm.InfoAddFieldLongLong(info, "repeated_takeovers", kw_takeover_count());
+}
+
+void kw_lease_print_info(rm_info_context *info) {
+    print_rule(info);
+    kw_aof_print_info(info);
+    rm.InfoAddFieldLongLong(info, "diverged", kw_divergence_check());
+    kw_safety_report(KW_SAFETY_LEASE_FILE, kw_lease_file_is_unsaved()); /* a failover must see it at once */
+    kw_safety_print_info(info);
+    kw_stall_print_info(info);
 }
 
 void kw_lease_init(rm_context *context) {

@@ -2,9 +2,12 @@
  * A replica names the primary of its order in its replication handshake. The node that it reaches closes the
  * connection unless that ID is its own. A diverged replica also names the newest release that it may copy.
  */
+#include "module/lease/identity.h"
+
 #include <stdio.h>
 #include <string.h>
 
+#include "module/lease/divergence.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/server/clock.h"
