@@ -574,7 +574,7 @@ static void kill_primaries_quickly(void) {
 static void kill_once_recorded(int nth) {
     node_set_partitioned(nth, true, false);
     sim_post(NONE, 30, on_kill_successor, nth, 0, 0);
-    sim_post(NONE, 40, on_node_healed, nth, 0, 0); /* its claim arrives within 400 ms */
+    sim_post(NONE, 300, on_node_healed, nth, 0, 0); /* its claim arrives late, but the leader waits for that long */
 }
 
 /* The second successor may not have heard the epoch of the first. No other fault excuses an epoch that is too low. */
