@@ -1255,6 +1255,37 @@ static void test_stale_claim_does_not_tear_a_script(void **state KW_UNUSED) {
     }
 }
 
+/* Any claim wins a dropped slot. The node must keep its keys across a restart, and its slots without a leader. */
+static void test_dropped_slots_survive_a_stale_claim(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 3; seed++) {
+        scenario_init(seed, NULL, false);
+        sim.shards = 1;
+        scenario_start();
+        int old = sim.primary[0];
+        bool restarts = seed % 2, has_member = sim.nodes_count > 2;
+        node_freeze(old);
+        sim_run(BUSY_TIMEOUT_MS + 2 * JOIN_MS);
+        int successor = sim.primary[0];
+        on_stop_service(0, 0, SCENARIO_MS);
+        for (int i = 0; i < (int)sim.nodes_count; i++) {
+            if (i != successor) node_freeze(i);
+        }
+        sim_run(2 * JOIN_MS);
+        if (has_member && node_has_slots(successor)) sim_fail("the slots were not dropped");
+        (restarts ? bus_claim_stale : bus_claim)(old);
+        sim_run(500);
+        sim.is_recent_server |= restarts;
+        if (restarts) on_crash(successor, 0, 0);
+        for (int i = 0; i < (int)sim.nodes_count; i++) {
+            if (i != old) node_thaw(i);
+        }
+        sim_run(JOIN_MS);
+        if (sim.items[sim.nodes[successor].head].lacks_keys) sim_fail("the keys were deleted");
+        if (!restarts && !node_serves(successor)) sim_fail("the slots have not returned");
+        if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
+    }
+}
+
 /* The former primary stays dead. With one shard, only a replica can help its successor to a higher epoch. */
 static void test_tie_with_a_dead_primary_is_broken(void **state KW_UNUSED) {
     for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 4; seed++) {
@@ -1334,6 +1365,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_busy_nodes_keep_their_roles),
         cmocka_unit_test(test_stale_claim_is_harmless),
         cmocka_unit_test(test_stale_claim_does_not_tear_a_script),
+        cmocka_unit_test(test_dropped_slots_survive_a_stale_claim),
         cmocka_unit_test(test_tie_with_a_dead_primary_is_broken),
         cmocka_unit_test(test_partitioned_leader_steps_down),
         cmocka_unit_test(test_replica_of_other_shard_is_not_promoted),

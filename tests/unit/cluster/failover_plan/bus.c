@@ -13,9 +13,11 @@
 enum { PACKETS_MAX = 1 << 14, PAYLOAD_MAX = 64, PING_MS = 2500 /* half of 'cluster-node-timeout' */ };
 enum direction { OUTBOUND, INBOUND }; /* whether the sender of a packet has opened the connection */
 
+enum packet_type { PING, PONG, UPDATE, MODULE };
+
 struct packet {
     struct packet *next;
-    enum { PING, PONG, UPDATE, MODULE } type;
+    enum packet_type type;
     uint64_t due_ms;
     uint64_t sent_ms; /* in the sender's running time */
     /* The sender's header. A replica reports the epoch and the slots of its primary. */
@@ -129,7 +131,7 @@ bool bus_is_open(int nth, int peer) {
 static event_fn on_readable;
 
 /* Returns a packet for the caller to complete, or NULL if the connection is closed. */
-static struct packet *send(int from, int to, enum direction direction, int type) {
+static struct packet *send(int from, int to, enum direction direction, enum packet_type type) {
     if (!(direction == OUTBOUND ? bus_is_open(from, to) : bus_is_open(to, from))) return NULL;
     const struct node_table *table = table_of(from);
     int master = table->masters[from], claimant = master == NONE ? from : master;
@@ -176,6 +178,10 @@ void bus_claim_stale(int nth) {
     }
     table->epochs[nth] = sim.nodes[nth].stale_epoch = ++table->current_epoch;
     sim_trace("* node %d makes a stale claim, epoch %llu", nth, (unsigned long long)table->current_epoch);
+    bus_claim(nth);
+}
+
+void bus_claim(int nth) {
     for (int to = 0; to < (int)sim.nodes_count; to++) {
         connections[nth][to].is_open = to != nth && sim.processes[NODE(to)].state != DEAD;
         struct packet *packet = send(nth, to, OUTBOUND, PONG);
@@ -283,7 +289,8 @@ static void read_connection(int nth, int sender, enum direction direction) {
     }
 }
 
-static void on_readable(int nth, int sender, uint64_t direction) {
+static void on_readable(int nth, int sender, uint64_t b) {
+    enum direction direction = (enum direction)b;
     if (sim.processes[NODE(nth)].state != RUNNING || !is_readable(nth, sender, direction)) return;
     if (sim.nodes[nth].loading) {
         sim_post(NONE, 5, on_readable, nth, sender, direction);

@@ -190,6 +190,8 @@ void bus_read_some(int nth);
 void bus_resume(int nth, unsigned max_delay_ms);
 /* Makes a replaced primary claim its whole shard with the highest epoch, whatever its fence does. */
 void bus_claim_stale(int nth);
+/* The same with the epoch that it has. */
+void bus_claim(int nth);
 
 /* ---- Their commands (server.c) */
 
