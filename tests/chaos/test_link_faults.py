@@ -385,10 +385,12 @@ class LinkFaults(unittest.TestCase):
 
     def migrate_atomically(self, space, omits_writes):
         """A write that the servers omit from their stream must stop the handover, so only some runs have such writes."""
-        for writer in self.writers:  # no pending entry may lack its message
+        for database in DATABASES:  # the streams may already have what such a migration loses
+            self.writers[0].send(database, [("DEL", key) for used, key in self.names.values() if used == database and b"stream" in key.lower()])
+        for writer in self.writers:
             writer.refill(["stream"])
             writer.refill_large([kind for kind in large_keys.TYPES if kind is not large_keys.Stream])
-        skipped = random_writes.DELETES_MESSAGES | (set() if omits_writes else {"msetex"})
+        skipped = random_writes.LOST_IN_ATOMIC_MIGRATION | (set() if omits_writes else {"msetex"})
         contexts = CONTEXTS if omits_writes else ("alone", "in MULTI")
         self.run_operation(self.migrate, space, True, skipped=skipped, contexts=contexts)
         self.refill_large()

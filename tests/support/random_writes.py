@@ -7,10 +7,11 @@ at any time. No key expires during a test.
 """
 
 import collections
+import re
 
 import command_calls
 from command_comparison import sample_payloads, specs_of
-from harness import ReplyError
+from harness import ReplyError, wait_until
 
 # The write commands that are never generated, each with the reason.
 NOT_GENERATED = {
@@ -27,8 +28,9 @@ SKIPPED_OPTIONS = {
     b"CLAIM": "the order depends on the times of delivery",
     b"REDUCE": "the projection is random",
 }
-# These leave pending entries without a message, which the servers' atomic migration drops (docs/reference/limitations.md).
-DELETES_MESSAGES = {"xdel", "xdelex", "xackdel", "xtrim", "MAXLEN", "MINID"}
+# The servers' atomic migration loses what these can leave (docs/reference/known-issues.md): the first set a pending entry without
+# a message, and the second a consumer or a delivery count that the server does not replicate.
+LOST_IN_ATOMIC_MIGRATION = {"xdel", "xdelex", "xackdel", "xtrim", "MAXLEN", "MINID"} | {"xautoclaim", "xclaim", "xreadgroup"}
 
 # In addition to command_calls.FIXTURES. ZREMRANGEBYLEX needs equal scores.
 FIXTURES = {**command_calls.FIXTURES, "lex": ["ZADD @ 0 1 0 2 0 3 0 1#"]}
@@ -71,6 +73,8 @@ class Call:
         self.keys = []
         self.changes_database = False
         self.count = rng.randint(1, 3)  # of every argument that repeats, so that `numkeys` and the like are right
+        if name == "xreadgroup" and self.count > 1:
+            self.skipped.add(b"BLOCK")  # if it fails, it can still create its consumer (docs/reference/known-issues.md)
         if name in command_calls.CALLS and rng.random() < 0.5:
             self.argv = [self.fill_in(word) for word in rng.choice(command_calls.calls_of(self.spec))]
         else:
@@ -139,13 +143,24 @@ class Call:
 Value = collections.namedtuple("Value", "type contents expiries")
 
 
+def _read(client, commands):
+    """On a busy host, reading large keys can outlast a primary's lease. It rejects the other reads until it has a new one."""
+    lacks_lease = lambda reply: isinstance(reply, ReplyError) and re.search("no.lease", reply.text)
+
+    def attempt():
+        replies = client.pipeline(commands)
+        return not any(map(lacks_lease, replies)) and [replies]
+
+    return wait_until(attempt, 60, "the node to have a lease")[0]
+
+
 def describe(client, keys):
     """Returns a Value for each key. The client must be connected directly to a server that allows DEBUG."""
 
     def ask(kind, *words):
         """Maps each key of this kind to the reply to a command, in which "@" stands for the key."""
         chosen = [key for key in keys if kind is None or kinds[key] == kind]
-        return dict(zip(chosen, client.pipeline([[key if word == "@" else word for word in words] for key in chosen])))
+        return dict(zip(chosen, _read(client, [[key if word == "@" else word for word in words] for key in chosen])))
 
     kinds, digests, expiries = ask(None, "TYPE", "@"), ask(None, "DEBUG", "DIGEST-VALUE", "@"), ask(None, "PEXPIRETIME", "@")
     values = {key: Value(kinds[key], {"digest": digests[key]}, [expiries[key]]) for key in keys}
@@ -156,10 +171,10 @@ def describe(client, keys):
     # The digest of a hash includes the exact expiry times of its fields, and that of a vector set its random levels.
     for key, reply in ask(b"hash", "HGETALL", "@").items():
         fields = dict(sorted(zip(reply[::2], reply[1::2])))
-        times = client("HPEXPIRETIME", key, "FIELDS", len(fields), *fields)
+        (times,) = _read(client, [("HPEXPIRETIME", key, "FIELDS", len(fields), *fields)])
         values[key] = Value(b"hash", fields, values[key].expiries + ([] if isinstance(times, ReplyError) else times))
     for key, names in ask(b"vectorset", "VRANGE", "@", "-", "+").items():
-        replies = client.pipeline([(command, key, name) for name in names for command in ("VEMB", "VGETATTR")])
+        replies = _read(client, [(command, key, name) for name in names for command in ("VEMB", "VGETATTR")])
         values[key] = values[key]._replace(contents={"names": names, "vectors and attributes": replies})
     return values
 
