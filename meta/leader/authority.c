@@ -73,7 +73,7 @@ static void on_renewed(void *ctx, int code KW_UNUSED, const struct kw_record_res
 static void renew(uv_timer_t *timer) {
     struct kw_authority *authority = timer->data;
     if (!authority->confirmation.since_ms) return;
-    kw_task_schedule(&authority->task, KW_CONFIRMATION_RENEW_MS);
+    kw_task_schedule(&authority->task, kw_confirmation_renew_ms(&authority->confirmation));
     if (authority->renewals < RENEWALS_MAX && kw_authority_confirm(authority, on_renewed, authority) == 0)
         authority->renewals++;
 }

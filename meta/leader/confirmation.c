@@ -2,7 +2,8 @@
 #include "meta/leader/confirmation.h"
 
 enum {
-    HEARTBEAT_MS = 50,             /* as in raft/node.c */
+    HEARTBEAT_MS = 50, /* as in raft/node.c */
+    RENEWALS_PER_WINDOW = 5,
     UNCONFIRMED_MS = -3600 * 1000, /* further in the past than any error in the estimate of a node's clock */
 };
 
@@ -19,6 +20,12 @@ void kw_confirmation_begin(struct kw_confirmation *confirmation, uint64_t now_ms
 
 void kw_confirmation_end(struct kw_confirmation *confirmation) {
     *confirmation = (struct kw_confirmation){0};
+}
+
+unsigned kw_confirmation_renew_ms(const struct kw_confirmation *confirmation) {
+    KW_ASSERT(confirmation->since_ms);
+    unsigned renew_ms = confirmation->window_ms / RENEWALS_PER_WINDOW;
+    return renew_ms < KW_CONFIRMATION_RENEW_MAX_MS ? renew_ms : KW_CONFIRMATION_RENEW_MAX_MS;
 }
 
 void kw_confirmation_record(struct kw_confirmation *confirmation, uint64_t asked_ms) {

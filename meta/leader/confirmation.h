@@ -11,7 +11,7 @@
 #include "base/base.h"
 
 enum {
-    KW_CONFIRMATION_RENEW_MS = 50,
+    KW_CONFIRMATION_RENEW_MAX_MS = 50,
     /* However long elections take, a leadership can be transferred at once. */
     KW_CONFIRMATION_WINDOW_MAX_MS = 1000,
 };
@@ -27,6 +27,9 @@ struct kw_confirmation {
 void kw_confirmation_begin(struct kw_confirmation *confirmation, uint64_t now_ms, unsigned election_ms);
 /* Ends the leadership, and voids its confirmation. */
 void kw_confirmation_end(struct kw_confirmation *confirmation);
+
+/* Returns the interval between the leader's requests. It leaves most of the window for a reply to arrive. */
+unsigned kw_confirmation_renew_ms(const struct kw_confirmation *confirmation);
 
 /* Records that a quorum has confirmed the request from `asked_ms`. One from an earlier leadership does not count. */
 void kw_confirmation_record(struct kw_confirmation *confirmation, uint64_t asked_ms);

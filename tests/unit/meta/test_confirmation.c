@@ -39,11 +39,22 @@ static void test_the_window_ends_before_a_successor_can_be_elected(void **state 
     }
 }
 
+/* Otherwise, a healthy leader would be refused for a moment before each renewal. */
+static void test_a_renewal_arrives_before_the_window_ends(void **state KW_UNUSED) {
+    enum { ELECTION_MIN_MS = 100, REPLY_MS = 25 };
+    for (unsigned election_ms = ELECTION_MIN_MS; election_ms <= 2000; election_ms++) {
+        struct kw_confirmation confirmation = confirmed_at(START_MS, election_ms);
+        unsigned renew_ms = kw_confirmation_renew_ms(&confirmation);
+        assert_true(renew_ms > 0);
+        assert_true(kw_confirmation_is_recent(&confirmation, START_MS + renew_ms + REPLY_MS));
+    }
+}
+
 /* The quorum replied before the pause, and the leader reads that afterward. */
 static void test_a_reply_that_waited_during_a_pause_is_old(void **state KW_UNUSED) {
     struct kw_confirmation confirmation = confirmed_at(START_MS, ELECTION_MS);
     uint64_t resumed_ms = START_MS + 5000;
-    kw_confirmation_record(&confirmation, START_MS + KW_CONFIRMATION_RENEW_MS);
+    kw_confirmation_record(&confirmation, START_MS + KW_CONFIRMATION_RENEW_MAX_MS);
     assert_false(kw_confirmation_is_recent(&confirmation, resumed_ms));
     kw_confirmation_record(&confirmation, resumed_ms); /* nobody has replaced it */
     assert_true(kw_confirmation_is_recent(&confirmation, resumed_ms + 1));
@@ -77,6 +88,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_follower_and_a_new_leader_have_no_confirmation),
         cmocka_unit_test(test_the_window_ends_before_a_successor_can_be_elected),
+        cmocka_unit_test(test_a_renewal_arrives_before_the_window_ends),
         cmocka_unit_test(test_a_reply_that_waited_during_a_pause_is_old),
         cmocka_unit_test(test_a_deadline_does_not_depend_on_when_it_is_computed),
         cmocka_unit_test(test_a_late_reply_does_not_replace_a_newer_one),
