@@ -163,12 +163,21 @@ static void on_node_reply(struct kw_internal_call *call, char *text, size_t len)
     kw_free(query);
 }
 
-/* A rejection can mean that the families are outdated. A proxy that only has subscribers would never get one. */
+/*
+ * A client that only listens causes no rejection. It would miss the notifications of the moved keys, or keep their old
+ * values in its cache forever.
+ */
+static bool polls_regularly(const struct kw_worker *worker) {
+    if (worker->index == 0 && worker->server->meta_sync) return true;
+    return kw_tracking_has_clients(worker) || (worker->pubsub && kw_pubsub_relays_notifications(worker->pubsub));
+}
+
+/* Polls at the start, and after a rejection, which can mean that the families are outdated. */
 void kw_family_switch_tick(struct kw_worker *worker) {
     struct kw_server *server = worker->server;
     uint64_t now_us = kw_worker_now_us(worker), *polled_us = &worker->keyspace.families_polled_us;
     if (kw_families_are_confirmed(server) || worker->links.module < KW_MODULE_LOADED || worker->stopping) return;
-    bool is_due = !*polled_us || (worker->index == 0 && server->meta_sync && now_us - *polled_us >= POLL_US);
+    bool is_due = !*polled_us || (now_us - *polled_us >= POLL_US && polls_regularly(worker));
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         bool asks = !node->failed && (node->may_have_newer_families || (is_due && node->serves_slots));
         struct kw_link *link =

@@ -118,6 +118,13 @@ bool kw_pubsub_is_renamed(const struct kw_pubsub *pubsub) {
     return true;
 }
 
+bool kw_pubsub_relays_notifications(const struct kw_pubsub *pubsub) {
+    for (const struct kw_feed *feed = LIST_FIRST(&pubsub->feeds); feed; feed = LIST_NEXT(feed, entry)) {
+        if (feed->filtering) return true;
+    }
+    return false;
+}
+
 /* Sends the commands whose replies the event filter needs. */
 static void update_filter(struct kw_feed *feed) {
     const struct kw_topology *topology = feed->pubsub->worker->topology;

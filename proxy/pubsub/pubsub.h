@@ -63,6 +63,8 @@ void kw_pubsub_close(struct kw_session *session, kw_thread_fn *done, void *ctx);
 void kw_pubsub_rename(struct kw_session *session);
 /* Returns true if the nodes have confirmed the moved subscriptions. */
 bool kw_pubsub_is_renamed(const struct kw_pubsub *pubsub);
+/* Returns true if a client may be subscribed to keyspace notifications. */
+bool kw_pubsub_relays_notifications(const struct kw_pubsub *pubsub);
 
 /* Returns true if the user's ACL allows all of the session's subscriptions. */
 bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user);

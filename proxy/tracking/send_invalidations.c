@@ -249,6 +249,10 @@ void kw_tracking_rename_all(struct kw_worker *worker) {
     }
 }
 
+bool kw_tracking_has_clients(const struct kw_worker *worker) {
+    return !LIST_EMPTY(&worker->tracking->trackers);
+}
+
 void kw_tracking_expect_any_key(struct kw_session *session) {
     struct kw_tracker *tracker = kw_tracker_of(session);
     if (!session->pipeline.caches || tracker->reads_any_key) return;

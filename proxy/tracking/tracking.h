@@ -75,6 +75,8 @@ struct kw_link *kw_tracking_step_link(const struct kw_request *client, struct kw
 void kw_tracking_flush_all(struct kw_worker *worker);
 /* Does the same after the key families have changed, and tracks the new stored names of the prefixes. */
 void kw_tracking_rename_all(struct kw_worker *worker);
+/* Returns true if any client of the worker has tracking on. */
+bool kw_tracking_has_clients(const struct kw_worker *worker);
 /* Opens and closes links as needed, and checks deadlines. Call it about ten times per second. */
 void kw_tracking_tick(struct kw_worker *worker);
 

@@ -26,7 +26,7 @@ class OutdatedProxy(MovesTest):
 
     @contextlib.contextmanager
     def polled(self, count, **directives):
-        """Yields clients of separate proxies. Without the metadata service, each polls at its start and after a rejection."""
+        """Yields clients of separate proxies. Without the metadata service, each polls at its start, after a rejection, and for listeners."""
 
         def polls():
             return sum(node.calls("kw.families") for node in self.primaries())
@@ -150,6 +150,70 @@ class OutdatedProxy(MovesTest):
         listed = map(pairs, self.meta.leader().keyway("PROXIES"))
         (registration,) = [row["id"] for row in listed if row["address"].endswith(":%d" % proxy.port)]
         self.meta.leader().keyway("PROXY", "REMOVE", registration)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_listeners_follow_a_change_without_the_metadata_service(self):
+        """Each has a proxy of its own, which no node has a reason to reject."""
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "notify-keyspace-events", "Kh")
+            self.addCleanup(node, "CONFIG", "SET", "notify-keyspace-events", "")
+        channel, queue = b"__keyspace@0__:" + KEY, b"bull:mail:wait"
+        with self.polled(3) as (subscriber, tracker, consumer):
+            subscriber.pipeline([("SUBSCRIBE", channel)])
+            tracker.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON"), ("HGET", KEY, "data")])
+            consumer.cmd("BLPOP", queue, 0)
+            wait_until(lambda: any(int(node.info("clients")["blocked_clients"]) for node in self.primaries()), 30, "BLPOP")
+            self.c.ok("KEYWAY", "FAMILY", *CHANGES[0])
+            self.c.ok("RPUSH", queue, 1)
+            self.assertEqual(consumer.read(), [queue, b"1"])
+            self.assertEqual(tracker.read(), INVALIDATE_ALL)
+            message = harness.Worker(subscriber.read)
+            wait_until(lambda: self.c.ok("HINCRBY", KEY, "data", 1) and not message.is_alive(), 30, "a notification")
+            self.assertEqual(message.finish(), [b"message", channel, b"hincrby"])
+
+    def test_a_hot_read_follows_a_change(self):
+        """The node rejects the one request that the readers share."""
+        self.c.ok("HSET", KEY, "data", 1)
+        proxy = self.start_proxy({**self.databases, "workers": 1, "request-timeout": 60000})
+        readers = [self.enterContext(proxy.client()) for _ in range(16)]
+
+        def read_at_once():
+            for c in readers:
+                c.cmd("HGET", KEY, "data")
+            return [c.read() for c in readers]
+
+        def is_hot():
+            before = int(proxy.info()["coalesced_reads"])
+            return read_at_once() and int(proxy.info()["coalesced_reads"]) > before
+
+        wait_until(is_hot, 60, "the read to be coalesced")
+        self.c.ok("KEYWAY", "FAMILY", *CHANGES[0])
+        self.c.ok("HSET", KEY, "data", 2)
+        self.assertEqual(read_at_once(), [b"2"] * len(readers))
+
+    def test_watches_of_any_size_and_database(self):
+        """EXEC carries the watched names, so it can be much longer than the transaction."""
+        self.c.ok(*SET, "FORCE")
+        self.c.ok("ACL", "SETUSER", "watcher", "on", "nopass", "~*", "+@transaction", "+@string", "+select")
+        self.addCleanup(self.c.ok, "ACL", "DELUSER", "watcher")
+        transaction = [("MULTI",), ("SET", "app:1:result", 1), ("EXEC",)]
+        watches = {
+            "many": ["app:1:%d" % i for i in range(2000)],
+            "many slots": ["app:%d:key" % i for i in range(2000)],
+            "long": ["app:1:" + "x" * 200000],
+            "empty and binary": [b"", b"app:1:\r\n\0"],
+        }
+        for database in (0, 2, 5):
+            watcher, writer = self.connect(1), self.connect(0)
+            watcher.ok("AUTH", "watcher", "any")
+            for c in (watcher, writer):
+                c.ok("SELECT", database)
+            for kind, keys in watches.items():
+                self.assertEqual(watcher.pipeline([("WATCH", *keys), *transaction])[-1], [b"OK"], (database, kind))
+                watcher.ok("WATCH", *keys)
+                writer.ok("SET", keys[-1], 1)
+                self.assertIsNone(watcher.pipeline(transaction)[-1], (database, kind))
 
     def test_counts_and_listings_omit_the_copies_of_a_running_change(self):
         self.fill(5000)
