@@ -26,6 +26,7 @@ SKIPPED_OPTIONS = {
     b"BYLEX": "the order is undefined unless all scores are equal",
     b"BY": "the pattern names other keys",
     b"CLAIM": "the order depends on the times of delivery",
+    b"DELREF": "Redis 8.8 does not replicate it for a message that is already deleted",
     b"REDUCE": "the projection is random",
 }
 # The servers' atomic migration loses what these can leave (docs/reference/known-issues.md): the first set a pending entry without
