@@ -3,6 +3,7 @@
 # The import keeps copying changes, as a systemd unit on the first proxy host. To cut over, add -e switch=yes. That makes
 # the source read-only, so point its clients at Keyway afterward.
 # Optional variables: source_user, keyway_source_password, source_tls, source_cacert, and db and into to copy only one database.
+# -e force=yes passes --force, which imports of single databases can need.
 # Put keyway_source_password in a file and pass -e @FILE, because other users can see your command line.
 # If the playbook is interrupted, run the same command again. If the import itself has stopped, it must start over:
 # -e flush_target=yes deletes the keys in its destination databases. See docs/migrate/from-redis.md.
@@ -14,6 +15,7 @@
   vars:
     keyway_source_tls: "{{ source_tls | default(false) | bool }}"
     keyway_import_switches: "{{ switch | default(false) | bool }}"
+    keyway_import_force: "{{ '--force' if force | default(false) | bool else '' }}"
     keyway_import_unit: >-
       keyway-import-{{ source | regex_replace('[^A-Za-z0-9.]', '-') }}{{ '-db' ~ db if db is defined else '' }}{{ '-into' ~ into if into is defined else '' }}
     keyway_import_log: /var/log/{{ keyway_import_unit }}.log
@@ -61,7 +63,7 @@
               --property StandardOutput=truncate:{{ keyway_import_log }}
               --setenv {{ keyway_cli_environment | join(' --setenv ') }}
               keyway-cli import {{ keyway_import_arguments }}
-              {{ '--flush-target --yes' if flush_target | default(false) | bool else '' }}
+              {{ '--flush-target --yes' if flush_target | default(false) | bool else '' }} {{ keyway_import_force }}
           environment: "{{ keyway_cli_environment }}"
           changed_when: true
 
@@ -97,7 +99,7 @@
           ansible.builtin.command:
             cmd: >-
               keyway-cli import {{ '' if keyway_import_switches else 'verify' }} {{ keyway_import_arguments }}
-              {{ '--switch' if keyway_import_switches else '' }}
+              {{ '--switch ' ~ keyway_import_force if keyway_import_switches else '' }}
           environment: "{{ keyway_cli_environment }}"
           register: keyway_import_request
           changed_when: keyway_import_switches

@@ -83,6 +83,26 @@ static bool check_no_cutover(struct kw_import_job *job, unsigned database) {
     return true;
 }
 
+/*
+ * A command finds a running job only on its own host, with the same user and addresses. Otherwise, that job's keys look
+ * like those of a stopped one. After a flush, both jobs would replay each INCR and LPUSH.
+ */
+static bool check_no_other_job(struct kw_import_job *job, unsigned database) {
+    const struct kw_import_options *options = job->options;
+    if (options->flushes_target && kw_cli.force) return true;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        if (!kw_import_is_followed(import)) continue;
+        return kw_import_fail(job,
+                              "Another import or export is reading from %s, and database %u on %s is not empty. "
+                              "Nothing was copied or deleted, because two of them would apply each write twice. To "
+                              "cut over, run this command on the other one's host, as the same user and with the same "
+                              "addresses. To start over, stop the other one first. Only if it writes to another "
+                              "database or destination, pass both --flush-target and --force.",
+                              import->address, database, options->target);
+    }
+    return true;
+}
+
 /* A library belongs to no database, so it may be another application's. */
 static void check_functions(struct kw_import_job *job) {
     struct kw_str name = {0};
@@ -102,7 +122,8 @@ bool kw_import_check_existing(struct kw_import_job *job) {
     check_primaries(job);
     for (unsigned database = 0; database < KW_DATABASES_MAX && !kw_import_failed(job); database++) {
         if (options->overwrites || !is_claimed(job, database) || kw_import_count_keys(job, database) == 0) continue;
-        if (check_no_cutover(job, database) && !options->flushes_target) (void)kw_import_check_empty(job, database);
+        if (!check_no_cutover(job, database) || !check_no_other_job(job, database)) return false;
+        if (!options->flushes_target) (void)kw_import_check_empty(job, database);
     }
     if (!options->overwrites && !kw_import_failed(job)) check_functions(job);
     job->checked_target = true;

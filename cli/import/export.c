@@ -274,8 +274,10 @@ static const struct kw_cli_option options_table[] = {
      "Overwrite the server that you have imported from and cut over, using its login. `verify` only uses the login.",
      .flag = &reverse},
     {"dry-run", NULL, "Print the changes without making them", .flag = &options.dry_run, .actions = COPY},
-    {"force", NULL, "Allow --reverse to empty the databases that are empty in Keyway", .flag = &kw_cli.force,
-     .actions = COPY},
+    {"force", NULL,
+     "Allow --reverse to empty the databases that are empty in Keyway. Allow --flush-target while another export is "
+     "running.",
+     .flag = &kw_cli.force, .actions = COPY},
     {"no-follow", NULL, "Copy and verify once, then exit. Later changes are not copied.", .flag = &options.no_follow,
      .actions = COPY},
     {"flush-target", NULL, "Delete all keys in the destination databases first, to start over after a stopped export",

@@ -1,6 +1,12 @@
-/* Copies the applications' function libraries. They belong to the entire server, and Keyway's own are skipped. */
+/*
+ * Copies the applications' function libraries. They belong to the entire server, and Keyway's own are skipped.
+ *
+ * The stream's FUNCTION commands are not replayed, because a lost connection or an overflowing backlog can drop one.
+ * The job lists the sources' libraries instead, and deletes those that it has loaded and that no source has anymore.
+ */
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/hash.h"
 #include "cli/import/job.h"
 #include "cluster/redis_reply.h"
@@ -31,6 +37,43 @@ static uint64_t checksum_of(const redisReply *libraries) {
     return sum;
 }
 
+/* `names` is a list in which a space follows each name. The name of a library cannot contain one. */
+static bool has_name(const struct kw_str *names, struct kw_arg name) {
+    for (struct kw_arg rest = {names->data, names->len}; rest.len > 0;) {
+        if (kw_arg_same(kw_arg_cut(&rest, ' '), name)) return true;
+    }
+    return false;
+}
+
+static void add_names(struct kw_str *names, const redisReply *libraries) {
+    KW_REDIS_FOREACH (library, libraries) {
+        const char *name = kw_redis_map_string(library, "library_name");
+        if (code_of(library) != NULL && !has_name(names, kw_arg_of(name))) kw_str_printf(names, "%s ", name);
+    }
+}
+
+static void delete_library(struct kw_import_job *job, struct kw_arg name) {
+    const redisReply *reply = kw_import_ask_control(job, "FUNCTION DELETE %b", name.data, name.len);
+    const char *error = kw_redis_error(reply, NULL);
+    if (error != NULL && strstr(error, "not found") == NULL)
+        kw_import_fail(job, "Cannot delete the function library '%.*s' on %s (%s).", (int)name.len, name.data,
+                       job->options->target, error);
+}
+
+/* After a failure, the job's `libraries` keep their names, so that the next call deletes them. */
+static void delete_libraries_except(struct kw_import_job *job, const struct kw_str *current) {
+    for (struct kw_arg rest = {job->libraries.data, job->libraries.len}; rest.len > 0 && !kw_import_failed(job);) {
+        struct kw_arg name = kw_arg_cut(&rest, ' ');
+        if (has_name(current, name)) continue;
+        delete_library(job, name);
+        /* The source may get the same library again before the job has noted its absence. */
+        for (unsigned i = 0; i < job->count; i++) job->sources[i].functions = 0;
+    }
+    if (kw_import_failed(job)) return;
+    kw_str_clear(&job->libraries);
+    if (current->len > 0) kw_str_append(&job->libraries, current->data, current->len);
+}
+
 static void load_library(struct kw_import_job *job, const redisReply *library) {
     const redisReply *code = code_of(library);
     if (code == NULL || kw_import_failed(job)) return;
@@ -40,17 +83,31 @@ static void load_library(struct kw_import_job *job, const redisReply *library) {
                        kw_redis_map_string(library, "library_name"), job->options->target, reply->str);
 }
 
-/* Reads every source, because a shard that has just been added may not have all libraries yet. */
+static void load_libraries(struct kw_import *import, const redisReply *libraries) {
+    uint64_t hash = checksum_of(libraries);
+    if (hash == import->functions) return;
+    KW_REDIS_FOREACH (library, libraries) load_library(import->job, library);
+    import->functions = kw_import_failed(import->job) ? 0 : hash;
+}
+
+/*
+ * Reads every source, because a shard that has just been added may not have all libraries yet. Deletes first, because a
+ * new library may register a function of a deleted one.
+ */
 void kw_import_copy_functions(struct kw_import_job *job) {
-    for (struct kw_import *import = job->sources; import < job->sources + job->count && !kw_import_failed(job);
-         import++) {
-        redisReply *libraries = list_libraries(job, import->source, import->address);
-        uint64_t hash = checksum_of(libraries);
-        for (size_t i = 0; hash != import->functions && i < kw_redis_len(libraries); i++)
-            load_library(job, libraries->element[i]);
-        import->functions = kw_import_failed(job) ? 0 : hash;
-        freeReplyObject(libraries);
+    redisReply **lists = kw_calloc(job->count, sizeof(redisReply *));
+    struct kw_str names = {0};
+    for (unsigned i = 0; i < job->count && !kw_import_failed(job); i++) {
+        lists[i] = list_libraries(job, job->sources[i].source, job->sources[i].address);
+        add_names(&names, lists[i]);
     }
+    delete_libraries_except(job, &names);
+    for (unsigned i = 0; i < job->count; i++) {
+        load_libraries(&job->sources[i], lists[i]);
+        freeReplyObject(lists[i]);
+    }
+    kw_str_deinit(&names);
+    kw_free((void *)lists);
 }
 
 bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing, struct kw_str *name) {
@@ -70,14 +127,4 @@ bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing
     }
     freeReplyObject(copies);
     return name->len > 0;
-}
-
-/* Libraries that the sources still have are loaded again before the job finishes. */
-void kw_import_delete_library(struct kw_import_job *job, const char *name) {
-    if (kw_library_is_internal(name)) return;
-    const redisReply *reply = kw_import_ask_control(job, "FUNCTION DELETE %s", name);
-    const char *error = kw_redis_error(reply, NULL);
-    if (error != NULL && strstr(error, "not found") == NULL)
-        kw_import_fail(job, "Cannot delete the function library '%s' on %s (%s).", name, job->options->target, error);
-    for (unsigned i = 0; i < job->count; i++) job->sources[i].functions = 0;
 }

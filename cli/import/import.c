@@ -186,7 +186,8 @@ static const struct kw_cli_option options_table[] = {
     {"dry-run", NULL, "Show what would be copied and how much memory it needs, without changing anything",
      .flag = &options.dry_run, .actions = COPY},
     {"force", NULL,
-     "Allow --switch with --db or --into, although other databases become read-only without being copied",
+     "Allow --switch with --db or --into, although other databases become read-only without being copied. Allow "
+     "--flush-target while another import reads from the source.",
      .flag = &kw_cli.force, .actions = COPY},
     {"no-follow", NULL, "Copy and verify once, then exit. Later changes are not copied.", .flag = &options.no_follow,
      .actions = COPY},

@@ -144,6 +144,7 @@ static void end_failed_request(struct kw_import_job *job) {
     } else {
         kw_import_report_failed_request(job);
         job->request = (struct kw_import_request){0};
+        if (job->options->switches) job->is_ready = false; /* so that it shows the prompt */
     }
     job->request_error[0] = '\0';
 }
@@ -223,9 +224,6 @@ void kw_import_job_run(struct kw_import_job *job) {
     const struct kw_import_options *options = job->options;
     uint64_t tick_ms = 0, retry_at_ms = 0;
     (void)signal(SIGPIPE, SIG_IGN);
-    if (kw_import_is_unattended(job))
-        job->request = (struct kw_import_request){.action = options->switches ? KW_IMPORT_SWITCH : KW_IMPORT_FINISH,
-                                                  .skips_verify = options->skips_verify};
     kw_import_requests_open(job);
     begin(job);
     while (is_running(job) && !job->complete) {
@@ -247,7 +245,8 @@ void kw_import_job_run(struct kw_import_job *job) {
     }
     /* Ctrl-C ends a manual cutover, so the exit code tells whether the copy is complete. */
     enum kw_import_verdict verdict = job->verification.verdict;
-    bool was_following = job->request.action != KW_IMPORT_SWITCH && !options->no_follow && !kw_import_failed(job);
+    bool expects_cutover = options->switches || job->request.action == KW_IMPORT_SWITCH;
+    bool was_following = !expects_cutover && !options->no_follow && !kw_import_failed(job);
     if (was_following && verdict != KW_IMPORT_DIFFERENT && verdict != KW_IMPORT_ABANDONED)
         job->complete = update_mapping(job) && finish(job);
     if (kw_import_request_failed(job)) kw_import_fail(job, "%s", job->request_error);
@@ -304,6 +303,7 @@ static void close_job(struct kw_import_job *job) {
     kw_import_requests_close();
     kw_str_deinit(&job->verification.findings);
     kw_str_deinit(&job->scratch);
+    kw_str_deinit(&job->libraries);
     kw_str_deinit(&job->current_name);
 }
 

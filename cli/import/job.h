@@ -295,14 +295,16 @@ struct kw_import_job {
     bool has_differed; /* the last verdict was KW_IMPORT_DIFFERENT, so no cutover may skip the comparison */
     bool was_verified; /* since all keys were last copied. Only a cutover repairs the differences that appear later. */
     bool is_ready;     /* only the operator's request is missing for a cutover */
+    bool began_on_terminal;
     bool is_prompting; /* the operator may be typing, so the terminal shows no counts */
     struct kw_str scratch, current_name;
-    redisReply *reply;   /* owned; see kw_import_ask() */
-    bool checked_target; /* a database that is claimed from now on must be empty */
-    bool started;        /* the job may have written to the target */
-    bool needs_rescan;   /* changes were missed or writes may be lost, so all phases must run again */
-    bool complete;       /* the target and its replicas have every write that preceded the end of the last phase */
-    bool in_doubt;       /* a write that got no reply from its node may still run, so no key may be copied */
+    struct kw_str libraries; /* the names of the function libraries that the job may have loaded; see functions.c */
+    redisReply *reply;       /* owned; see kw_import_ask() */
+    bool checked_target;     /* a database that is claimed from now on must be empty */
+    bool started;            /* the job may have written to the target */
+    bool needs_rescan;       /* changes were missed or writes may be lost, so all phases must run again */
+    bool complete;           /* the target and its replicas have every write that preceded the end of the last phase */
+    bool in_doubt;           /* a write that got no reply from its node may still run, so no key may be copied */
     bool switched;
     bool needs_mapping;         /* the sources' key families may have changed since `reload_mapping` last succeeded */
     bool found_locks;           /* the last cutover was postponed because of a cross-slot transaction */
@@ -315,9 +317,12 @@ struct kw_import_job {
     char error[1024];           /* stops the job unless it can reconnect, or "" */
 };
 
-/* Returns true if the command line has set the job's request. Such a job accepts no other, and stops if that fails. */
+/*
+ * Returns true if the job accepts no other request than that of its command line, and stops if that fails. A script
+ * that runs --switch needs the exit code, while an operator on a terminal can fix the cause and try again.
+ */
 static inline bool kw_import_is_unattended(const struct kw_import_job *job) {
-    return job->options->switches || job->options->no_follow;
+    return job->options->no_follow || (job->options->switches && !job->began_on_terminal);
 }
 
 /* ---- Jobs (job.c) */
@@ -358,7 +363,8 @@ void kw_import_report_failed_request(struct kw_import_job *job);
  * copy. Returns false if the caller must run the command itself.
  */
 bool kw_import_delegate(const struct kw_import_options *options, int *exit_code);
-void kw_import_requests_open(const struct kw_import_job *job);
+/* Sets the job's first `request` from its options, and listens for later ones. */
+void kw_import_requests_open(struct kw_import_job *job);
 void kw_import_requests_close(void);
 /* Updates the job's `request` from the terminal and from other processes. Returns true if there is a new one. */
 bool kw_import_requests_poll(struct kw_import_job *job);
@@ -554,6 +560,8 @@ void kw_import_reconnect(struct kw_import_job *job);
 
 /* Resumes the stream. If the offset is gone, starts from the current one and sets `needs_rescan`. False on failure. */
 bool kw_import_feed_open(struct kw_import *import);
+/* Returns true if another job, or a similar tool, reads the source's stream. Call it before opening the feed. */
+bool kw_import_is_followed(struct kw_import *import);
 /* Applies the commands of all streams for `ms` milliseconds, or only those that have arrived if that is 0. */
 void kw_import_follow(struct kw_import_job *job, unsigned ms);
 /* Applies the stream up to exactly `offset`. Returns false if the job has failed, or needs a rescan. */
@@ -618,10 +626,8 @@ bool kw_import_resolve_doubt(struct kw_import_job *job);
 
 /* ---- Function libraries (functions.c) */
 
-/* Loads the sources' function libraries on the target, if they have changed. */
+/* Loads the sources' function libraries on the target if they have changed, and deletes those that they have lost. */
 void kw_import_copy_functions(struct kw_import_job *job);
-/* Replays FUNCTION DELETE. */
-void kw_import_delete_library(struct kw_import_job *job, const char *name);
 /* Appends the name of a library that has other code on the target or, with `or_missing`, is missing. True if found. */
 bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing, struct kw_str *name);
 

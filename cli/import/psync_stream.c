@@ -66,6 +66,14 @@ static bool read_position(struct kw_import *import) {
     return kw_redis_info_is(info, "repl_backlog_active", "1") && import->replid[0] != '\0';
 }
 
+bool kw_import_is_followed(struct kw_import *import) {
+    KW_ASSERT(import->feed == NULL);
+    struct kw_node_info node = {0};
+    const char *info = kw_import_source_info(import, "replication");
+    (void)kw_node_info_parse(&node, info, strlen(info));
+    return node.followers > 0;
+}
+
 /* Sentinel remembers every replica forever, unless its port is invalid. */
 static void hide_from_sentinel(redisContext *link) {
     redisReply *sentinels = kw_cli_link_command(link, "PUBSUB NUMSUB __sentinel__:hello");

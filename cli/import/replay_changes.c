@@ -329,8 +329,6 @@ static void apply(struct kw_import *import, const struct kw_arg *argv, size_t ar
         import->selected = argc > 1 && kw_arg_int(&argv[1], &number) ? (int)number : KW_IMPORT_UNKNOWN;
     } else if (is_one_of(&argv[0], "flushall swapdb") || (ours && kw_arg_is(&argv[0], "flushdb"))) {
         rescan_after(import, &argv[0]);
-    } else if (argc == 3 && kw_arg_is(&argv[0], "function") && kw_arg_is(&argv[1], "delete")) {
-        kw_import_delete_library(import->job, argv[2].data);
     } else if (kw_arg_is(&argv[0], "function") && options->reload_mapping != NULL) {
         import->job->needs_mapping |= kw_starts_with(argv[argc - 1].data, argv[argc - 1].len, FAMILIES_CODE);
     } else if (kw_arg_is(&argv[0], "move") || (kw_arg_is(&argv[0], "copy") && has_option(argv, argc, 3, "db"))) {

@@ -153,10 +153,15 @@ bool kw_import_delegate(const struct kw_import_options *options, int *exit_code)
     return true;
 }
 
-void kw_import_requests_open(const struct kw_import_job *job) {
+void kw_import_requests_open(struct kw_import_job *job) {
     KW_ASSERT(listener < 0);
+    const struct kw_import_options *options = job->options;
+    job->began_on_terminal = has_terminal();
+    if (options->switches || options->no_follow)
+        job->request = (struct kw_import_request){.action = options->switches ? KW_IMPORT_SWITCH : KW_IMPORT_FINISH,
+                                                  .skips_verify = options->skips_verify};
     char name[NAME_LEN + 1];
-    format_name(job->options, name);
+    format_name(options, name);
     kw_random_hex(name + KW_SHA1_HEX, sizeof(name) - KW_SHA1_HEX);
     listener = open_socket(name, true);
     if (listener < 0)

@@ -14,7 +14,6 @@
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
-#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
 
 enum { RECHECK_MS = 200, CONFIRM_MS = 1000, DIFFERENCES_MAX = 10000, SHOWN = 20 };
@@ -271,14 +270,6 @@ static void await_mapping(struct kw_import_job *job) {
         kw_process_pause_ms(RECHECK_MS);
 }
 
-/* Returns true if a job may be running on another host. */
-static bool is_followed(struct kw_import *import) {
-    struct kw_node_info node = {0};
-    const char *info = kw_import_source_info(import, "replication");
-    (void)kw_node_info_parse(&node, info, strlen(info));
-    return node.followers > 0;
-}
-
 static size_t count_suspects(const struct kw_import_job *job) {
     size_t count = 0;
     for (unsigned i = 0; i < job->count; i++) count += job->sources[i].suspects.table.count;
@@ -300,7 +291,7 @@ int kw_import_verify(struct kw_import_job *job) {
     await_mapping(job);
     if (kw_import_await_target(job)) job->needs_rescan = false; /* from now on, it means a loss of writes */
     kw_import_verify_begin(job, false);
-    bool followed = kw_import_inspect_all(job, KW_IMPORT_COMPARE_SWEEP) && is_followed(job->sources);
+    bool followed = kw_import_inspect_all(job, KW_IMPORT_COMPARE_SWEEP) && kw_import_is_followed(job->sources);
     recheck_while_shrinking(job, followed ? RECHECKS_IF_FOLLOWED : RECHECKS);
     await_mapping(job);
     for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {

@@ -278,6 +278,25 @@ class OneRun(ImportTest):
         self.assertNotIn(AGAIN, follower.output())
         self.assertIn("To undo this, run: redis-cli", self.switch(follower, "--db", "0", "--force"))
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_import_started_with_switch_survives_a_failed_cutover_on_a_terminal(self):
+        for cuts_over in (False, True):
+            keyboard, terminal = os.openpty()
+            for fd in (keyboard, terminal):
+                self.addCleanup(os.close, fd)
+            self.send("SET a 1", "ACL SETUSER default -client|pause")
+            run = self.follow("--switch", *START_OVER, terminal=terminal)
+            self.assertRegex(run.output(), "(?s)Cannot pause writes.*type 'switch'")
+            self.wait_copied("still writable %s" % cuts_over)
+            self.send("ACL SETUSER default +client|pause")
+            if cuts_over:
+                os.write(keyboard, b"switch\n")
+                self.wait_output(run, "type 'reverse'")
+            self.stop(run)
+            self.assertEqual("--reverse" in self.finish(run, 0 if cuts_over else 1), cuts_over)
+        self.assert_equal()
+
     def test_cutover_that_loses_its_connection_leaves_the_source_writable(self):
         relay = DelayRelay(self.source.port, 0)
         self.addCleanup(relay.listener.close)
@@ -439,6 +458,18 @@ class StartingOver(ImportTest):
         self.assertIn("source of a running import or export", self.run_cli(1, "--switch", *START_OVER))
         self.assertEqual(new("GET", "a"), b"2")
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_import_that_runs_elsewhere_is_not_taken_for_a_stopped_one(self):
+        """Both would replay each command. The second cannot find the first, because it names another proxy address."""
+        self.send("SET a 1")
+        self.follow()
+        _, options = self.relay()
+        for args in (START_OVER, ["--db", "0", *START_OVER], []):
+            self.assertIn("Another import or export is reading", self.run_cli(1, "--switch", *options, *args))
+        self.run_cli(0, "--no-follow", "--into", "1")
+        self.run_cli(0, "--no-follow", "--into", "1", "--force", *START_OVER)
+
     def test_repeating_an_interrupted_cutover_deletes_nothing(self):
         self.send("SET a 1")
         relay = DelayRelay(self.source.port, 0)
@@ -484,6 +515,23 @@ class LostConnections(ImportTest):
             self.wait_equal()
         self.switch(follower, "--skip-verify")
         self.assertNotIn(AGAIN, follower.output())
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_deleted_library_does_not_stay_on_the_target(self):
+        code, new = "#!lua name=%s\nredis.register_function('%s', function() return 1 end)", self.client()
+        self.addCleanup(new, "FUNCTION", "FLUSH")
+        new.ok("FUNCTION", "LOAD", code % ("foreign", "other"))
+        self.source("FUNCTION", "LOAD", code % ("first", "run"))
+        follower = self.follow()
+        for deletion, name in (("FUNCTION DELETE first", "second"), ("FUNCTION FLUSH", "third")):
+            with stalled(follower):
+                new("CLIENT", "KILL", "TYPE", "normal")
+                self.send(deletion)
+                self.source("FUNCTION", "LOAD", code % (name, "run"))  # fails while the old library has that function
+            self.run_cli(0, command="import verify")
+            names = {library[1] for library in new("FUNCTION", "LIST") if not library[1].startswith(b"keyway")}
+            self.assertEqual(names, {b"foreign", name.encode()})
 
     def test_export_survives_a_restart_of_its_target(self):
         self.client().ok("SET", "a", 1)
