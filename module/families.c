@@ -376,6 +376,10 @@ uint64_t kw_families_serial(void) {
     return state.serial;
 }
 
+uint64_t kw_families_step(void) {
+    return state.step;
+}
+
 /*
  * A metadata service that was restored from a backup can ask for the end of a change that has long ended, and the other
  * way. A node therefore deletes keys only if it is in the middle of that change, and otherwise settles at once.

@@ -30,6 +30,8 @@ rm_command_fn kw_families_command, kw_hides_command;
 /* Applies and stores the arguments of KW.MOVE SET. Returns an error, or NULL. */
 const char *kw_families_set(rm_context *context, const kw_text *args, bool *is_same_change);
 uint64_t kw_families_serial(void);
+/* Orders the states that have the same serial. */
+uint64_t kw_families_step(void);
 /* Returns what the change means for a key. With KW_KEY_MOVES, copies the new name to `arena` if that is not NULL. */
 enum kw_key_fate kw_families_fate(kw_text name, kw_arena *arena, kw_text *new_name);
 /* Returns true for a copy that clients cannot use yet, and for an original that they can no longer use. */

@@ -3,7 +3,7 @@
  * small one is sent whole, and again after it has changed. docs/decisions/0013-families.md describes the protocol.
  *
  *   KW.MOVE SET serial step phase from to lines record   Stores the state, unless the node has a later one.
- *   KW.MOVE START serial [node slots ...]                Names the primaries, each with a bitmap of its slots.
+ *   KW.MOVE START serial step [node slots ...]           Names the primaries, each with a bitmap of its slots.
  *   KW.MOVE NEXT serial bytes ack                        Continues to scan, to send or to delete, by the phase.
  *   KW.MOVE APPLY serial [node id ...]                   Applies those nodes' rounds, and returns the acknowledgments.
  */
@@ -525,10 +525,22 @@ static int run_next(rm_context *context, kw_arena *arena, long long budget, kw_t
     return reply_with_progress(context, arena, is_done, kw_buffer_contents(&sizes));
 }
 
+/*
+ * Starting again forgets which keys have changed. Suppose that a connection breaks, the leader repeats the command, and
+ * the first one arrives in the middle of the copy. A key that was copied and has just been deleted would keep its copy,
+ * and return under its new name. The leader sets a new state for each attempt, so such a command has an earlier step.
+ */
+static int run_start(rm_context *context, kw_arena *arena, uint64_t step, const kw_text *owners, size_t count) {
+    if (step < kw_families_step()) return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
+    bool has_transfers = kw_families_phase >= KW_MOVE_COPYING && kw_families_phase <= KW_MOVE_FROZEN;
+    if (!has_transfers || !start_sending(arena, owners, count)) return rm.ReplyWithError(context, "ERR syntax error");
+    return rm.ReplyWithSimpleString(context, "OK");
+}
+
 static int run_move(rm_context *context, kw_arena *arena, kw_list args) {
     const kw_text *argv = args.items, action = argv[1];
     size_t argc = args.count;
-    uint64_t serial, budget;
+    uint64_t serial, budget, step;
     if (kw_text_is(action, "set") && argc == 2 + KW_FAMILIES_ARGUMENTS) return set_state(context, arena, argv + 2);
     if (!kw_text_to_number(argv[2], INT64_MAX, &serial) || serial != kw_families_serial())
         return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
@@ -539,10 +551,9 @@ static int run_move(rm_context *context, kw_arena *arena, kw_list args) {
         return run_next(context, arena, (long long)budget, argv[4]);
     if (kw_text_is(action, "apply"))
         return is_sending() ? apply_rounds(context, argv + 3, argc - 3) : rm.ReplyWithError(context, COPY_IS_LOST);
-    bool may_start =
-        kw_text_is(action, "start") && kw_families_phase >= KW_MOVE_COPYING && kw_families_phase <= KW_MOVE_FROZEN;
-    if (!may_start || !start_sending(arena, argv + 3, argc - 3)) return rm.ReplyWithError(context, "ERR syntax error");
-    return rm.ReplyWithSimpleString(context, "OK");
+    if (kw_text_is(action, "start") && argc > 3 && kw_text_to_number(argv[3], INT64_MAX, &step))
+        return run_start(context, arena, step, argv + 4, argc - 4);
+    return rm.ReplyWithError(context, "ERR syntax error");
 }
 
 int kw_move_command(rm_context *context, rm_string **argv, int argc) {

@@ -106,6 +106,7 @@ static void start_transfers(struct kw_family_mover *mover) {
     kw_family_round_append_owners(&mover->round, &owners);
     for (unsigned i = 0; i < mover->round.count; i++) {
         struct kw_node_command call = start_call(mover, "START");
+        kw_node_command_number(&call, (long long)mover->sent_states);
         kw_node_command_append(&call, &owners);
         kw_family_round_send(&mover->round.shards[i], &call, false, NULL);
     }

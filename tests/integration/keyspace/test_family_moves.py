@@ -13,7 +13,7 @@ import pytest
 import harness
 import meta_harness
 from cli_harness import FAILED
-from family_harness import DEL, SET, Gate, MovesTest
+from family_harness import DEL, IGNORE_LOCKS, SET, Gate, MovesTest
 from harness import ReplyError, wait_until
 from meta_harness import pairs
 from restart_harness import upgrade
@@ -418,6 +418,25 @@ class Moves(MovesTest):
         listed = map(meta_harness.pairs, self.meta.leader().keyway("PROXIES"))
         (registration,) = [proxy["id"] for proxy in listed if proxy["address"].endswith(":%d" % partitioned.port)]
         self.meta.leader().keyway("PROXY", "REMOVE", registration)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_late_start_does_not_bring_a_deleted_key_back(self):
+        """The command of an earlier attempt arrives on its old connection, after the key was copied and then deleted."""
+        original, copy = "app:0:key", "app:{0}:key"
+        source, target = (self.cluster.owner(harness.slot_of(key)) for key in (original, copy))
+        owners = []
+        for node in self.primaries():
+            ranges = [(first, last) for first, last, owner, *_ in source("CLUSTER", "SLOTS") if owner[2] == node.id.encode()]
+            owners += [node.id, sum((2 << last) - (1 << first) for first, last in ranges).to_bytes(harness.SLOTS // 8, "little")]
+        self.fill(30000)
+        change = self.start_change(*SET)
+        with self.leader_stopped(lambda: target("EVAL", IGNORE_LOCKS, 0, "EXISTS", copy) == 1):
+            self.assertEqual(source("DEL", original), 1)
+            reply = self.enterContext(source.client())("KW.MOVE", "START", source("KW.FAMILIES", 0)[0], 0, *owners)
+        self.assertEqual(change.finish(), b"OK")
+        self.assertIsNone(self.c("GET", original))
+        self.assertEqual(reply.text, "ERR the node has other key families")
 
     def test_cancel(self):
         self.fill(20000)
