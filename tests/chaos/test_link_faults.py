@@ -7,6 +7,7 @@ files. KEYWAY_TEST_SECONDS sets the duration. The seed determines the writes and
 """
 
 import collections
+import contextlib
 import functools
 import itertools
 import os
@@ -56,6 +57,14 @@ def comparable(reply):
     return ReplyError(reply.code) if isinstance(reply, ReplyError) else reply
 
 
+def show_keys(client, ending, where):
+    """Returns a line for each key with this ending. A key that the node rejects shows the error."""
+    keys = client("KEYS", b"*" + ending)
+    if isinstance(keys, ReplyError):
+        return ["  %s: %r" % (where, keys)]
+    return ["  %s: %r %.200r" % (where, key, client.pipeline([(read, key) for read in ("TYPE", "PEXPIRETIME", "DUMP")])) for key in sorted(keys)]
+
+
 class Writer:
     """Writes to its own keys through a proxy, and repeats each pipeline on the plain server."""
 
@@ -83,8 +92,10 @@ class Writer:
     def send(self, database, commands):
         """Returns the replies. SPOP is repeated as the SREM of what it has returned."""
         commands = [("SELECT", database), *commands]
-        self.history.extend((database, command) for command in commands)
+        sent = time.strftime("%H:%M:%S"), time.monotonic()
         replies = self.proxy.pipeline(commands)
+        context = "%s, %d ms, database %d" % (sent[0], 1000 * (time.monotonic() - sent[1]), database)
+        self.history.extend((context, command, reply) for command, reply in zip(commands, replies))
         repeated, expected = list(commands), list(replies)
         for at, (command, reply) in enumerate(zip(commands, replies)):
             if command[0] == "spop" and reply and not isinstance(reply, ReplyError):
@@ -93,12 +104,14 @@ class Writer:
         for command, got, want in zip(commands, expected, self.plain.pipeline(repeated)):
             if comparable(got) != comparable(want):
                 keys = [word for word in map(to_bytes, command) if re.search(rb"w\d:", word)]
-                raise AssertionError("database %d: %.400r\n  Keyway: %.400r\n  plain:  %.400r\n%s" % (database, command, got, want, self.recent(database, keys)))
+                raise AssertionError("database %d: %.400r\n  Keyway: %.400r\n  plain:  %.400r\n%s" % (database, command, got, want, self.recent(keys)))
         return replies[1:]
 
-    def recent(self, database, keys):
-        related = ["  %.250r" % (command,) for used, command in self.history if used == database and set(keys) & set(map(to_bytes, command))]
-        return "\n".join(["The last commands on these keys:", *related[-25:]])
+    def recent(self, endings):
+        """Lists the commands on keys with these endings. A long time in a pipeline shows that it has waited for a move."""
+        is_related = lambda command: any(to_bytes(word).endswith(tuple(endings)) for word in command)
+        related = ["  %s: %.250r -> %.60r" % entry for entry in self.history if is_related(entry[1])]
+        return "\n".join(["The last commands on these keys:", *related[-40:]])
 
     def refill(self, kinds):
         for space in SPACES:
@@ -120,7 +133,8 @@ class Writer:
         script = ("EVAL", self.rng.choice(COUNTING_SCRIPTS), 1, counter, "INCR")
         if context == "behind a script":
             return [script, call.argv]
-        if context == "alone" or call.name == "spop" or call.changes_database:  # a script cannot change databases
+        is_impossible = context == "in a script" and call.changes_database
+        if context == "alone" or call.name == "spop" or is_impossible:
             return [call.argv]
         if context == "in a script":
             return [("EVAL", GENERIC_SCRIPT, len(call.keys), *call.keys, *call.argv)]
@@ -247,7 +261,42 @@ class LinkFaults(unittest.TestCase):
         with self.meta.leader(timeout=FINISH_S).raw(timeout=2) as c:
             return c.ok("KEYWAY", *args)
 
+    # ---- explaining a finding
+
+    def trace(self, keys):
+        """Shows the value of each key wherever it is stored, with any prefix or hash tag, and the last commands on it."""
+        lines = []
+        for ending in sorted({re.search(rb"w\d:.*|$", key)[0] for key in keys} - {b""})[:5]:
+            lines.append("The keys that end with %r:" % ending)
+            for node in self.cluster.nodes:
+                with node.client() as c:
+                    c("READONLY")
+                    lines += show_keys(c, ending, "%s (%s)" % (node.addr, node.info("replication")["role"]))
+            with self.plain.client() as c:
+                for database in DATABASES:
+                    c.ok("SELECT", database)
+                    lines += show_keys(c, ending, "the plain server's database %d" % database)
+            lines.append(self.writers[int(ending[1:2])].recent([ending]))
+        return "\n".join(lines)
+
+    def print_state(self):
+        """Prints what a rerun would not repeat, because it depends on timing."""
+        self.note("FAILED with the family %s, after these faults: %s" % (self.pattern, dict(link_faults.injected(self.meta))))
+        logs = {"metadata node %d" % node.id: node.log() for node in self.meta.nodes}  # each may have been the leader
+        logs.update({"proxy %d" % number: proxy.log() for number, proxy in enumerate(self.proxies)})
+        for name, log in logs.items():
+            print("\n".join(["The end of the log of %s:" % name, *log.splitlines()[-60:]]))
+        for node in self.cluster.nodes:
+            with contextlib.suppress(OSError, ConnectionClosed):
+                print("The families on %s: %r" % (node.addr, node("KW.FAMILIES", 0)))
+
     # ---- comparing the data
+
+    def assert_same_keys(self, actual, expected, where):
+        actual, expected = collections.Counter(actual), collections.Counter(list(expected))
+        extra, missing = sorted(actual - expected), sorted(expected - actual)
+        if extra or missing:
+            self.fail("%s has other keys than the plain server.\nExtra: %r\nMissing: %r\n%s" % (where, extra, missing, self.trace(extra + missing)))
 
     def stored_name(self, database, key):
         return DATABASES[database] + key if database else re.sub(rb"^app:(\d+):", self.replacement, key)
@@ -258,7 +307,7 @@ class LinkFaults(unittest.TestCase):
         with self.plain.client() as plain, self.proxies[0].client(timeout=TIMEOUT_S) as proxy:
             for database in DATABASES:
                 keys, listed = (c.pipeline([("SELECT", database), ("KEYS", "*")])[1] for c in (plain, proxy))
-                self.assertCountEqual(listed, keys, "Keyway (first) and the plain server (second) list other keys in database %d" % database)
+                self.assert_same_keys(listed, keys, "Keyway, in database %d," % database)
                 for key, value in random_writes.describe(plain, keys).items():
                     stored = self.stored_name(database, key)
                     data[stored], self.names[stored] = value, (database, key)
@@ -267,8 +316,7 @@ class LinkFaults(unittest.TestCase):
     def compare_node(self, node, expected, is_copy):
         with node.client() as c:
             c.ok("READONLY")
-            stored = lambda: {key for key in c.ok("KEYS", "*") if not key.startswith(b"keyway:")}
-            self.assertEqual(stored(), set(expected), "%s (first) and the plain server (second) have other keys" % node.addr)
+            self.assert_same_keys([key for key in c.ok("KEYS", "*") if not key.startswith(b"keyway:")], expected, node.addr)
             actual = random_writes.describe(c, sorted(expected))
         part = random_writes.replicated_part if is_copy else lambda value: value
         for key, want in expected.items():
@@ -276,9 +324,7 @@ class LinkFaults(unittest.TestCase):
             if not difference and not random_writes.same_expiries(actual[key].expiries, want.expiries, TIMEOUT_S * 1000):
                 difference = "expiry times", large_keys.difference(actual[key].expiries, want.expiries)
             if difference:
-                database, name = self.names[key]
-                history = self.writers[int(re.search(rb"w(\d):", key)[1])].recent(database, [name])
-                self.fail("%r on %s (first) differs from the plain server: %s\n%s" % (key, node.addr, difference, history))
+                self.fail("%r on %s (first) differs from the plain server: %s\n%s" % (key, node.addr, difference, self.trace([key])))
 
     def owners(self):
         """Returns the primary of each slot."""
@@ -416,6 +462,13 @@ class LinkFaults(unittest.TestCase):
         return gaps + ["a successful " + name.upper() for name in self.catalog.specs if not self.succeeded[name]]
 
     def test_migrations_and_family_changes(self):
+        try:
+            self.run_schedule()
+        except Exception:
+            self.print_state()
+            raise
+
+    def run_schedule(self):
         first_round, extra_operations = len(FAMILIES) + 3 + 2 * harness.has_atomic_migration(), 20
         self.note("KEYWAY_TEST_SEED=%d on %s" % (harness.SEED, harness.server_release()))
         self.refill()
