@@ -4,6 +4,8 @@
  * original command, so that it can be recovered from the request. Thread-safe.
  *
  *   EVAL_RO <script> 1 {db3q} KEYS user:*
+ *
+ * A command with KW_TRAIT_SCRIPT_WRAP is sent in the same form. Its script runs it as it is, so it has stored names.
  */
 #pragma once
 

@@ -49,15 +49,24 @@ static void restore_keys(struct kw_original_args *args, const struct kw_script_c
     kw_key_positions_deinit(&keys);
 }
 
+/* MOVE and COPY to another database are never sent as they are. Their requests keep the client's command. */
+static bool has_client_names(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (!cmd || !(cmd->traits & KW_TRAIT_DATABASE)) return false;
+    bool names_database = kw_arg_is(&argv[0], "move");
+    for (size_t i = 3; i + 1 < argc; i++) names_database |= kw_arg_is(&argv[i], "db");
+    return names_database;
+}
+
 static void restore_names(struct kw_original_args *args, const struct kw_script_cache *cache, unsigned ns_id,
                           const struct kw_arg *argv, size_t argc) {
     const struct kw_namespace *ns = kw_namespace_get(ns_id);
-    const struct kw_command *cmd = kw_command_resolve(argv, argc);
     size_t from = kw_db_script_args_start(argv, argc);
     KW_ASSERT(from <= argc);
     *args = (struct kw_original_args){.argv = kw_calloc(argc + 1, sizeof(*args->argv)), .argc = argc - from};
     memcpy(args->argv, argv + from, args->argc * sizeof(*argv));
-    if (from || !ns) return;
+    const struct kw_command *cmd = kw_command_resolve(args->argv, args->argc);
+    bool is_wrapped = cmd && cmd->traits & KW_TRAIT_SCRIPT_WRAP;
+    if (!ns || (from && !is_wrapped) || has_client_names(cmd, args->argv, args->argc)) return;
     if (cmd && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && argc > 3) {
         const struct kw_arg *last = &argv[argc - 1];
         size_t mark = sizeof(KW_SCRIPT_SUBSCRIBERS) - 1;
@@ -104,6 +113,15 @@ void kw_original_args_init(struct kw_original_args *args, const struct kw_script
     restore_names(args, cache, ns_id, argv, argc);
     kw_original_args_restore_script(cache, kw_command_resolve(args->argv, args->argc), args->argv, args->argc,
                                     args->key_count);
+}
+
+bool kw_original_args_are_complete(const struct kw_original_args *args, struct kw_script_cache *cache) {
+    const struct kw_command *cmd = kw_command_resolve(args->argv, args->argc);
+    if (!cmd || args->argc < 3) return true;
+    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return !kw_keyspace_has_preamble(args->argv[1]);
+    struct kw_script *script = cmd->traits & KW_TRAIT_SCRIPT_DIGEST ? kw_script_of_digest(cache, args->argv[1]) : NULL;
+    if (script) (void)kw_script_is_loaded(cache, script); /* the registry may still have its text */
+    return !script || !script->text.data || !kw_keyspace_has_preamble(script->text);
 }
 
 void kw_original_args_deinit(struct kw_original_args *args) {

@@ -21,6 +21,12 @@ void kw_original_args_init(struct kw_original_args *args, const struct kw_script
 void kw_original_args_deinit(struct kw_original_args *args);
 
 /*
+ * Returns false if the command still calls a script with the keyspace preamble, because the cache has dropped the
+ * client's script. Such a command must not run again: it would get a second preamble, which maps each name twice.
+ */
+bool kw_original_args_are_complete(const struct kw_original_args *args, struct kw_script_cache *cache);
+
+/*
  * Does only this part: replaces the script or digest of an EVAL or EVALSHA, and puts its moved keys back. Their new
  * count is written to `key_count`. `cmd` may be any command, or NULL.
  */

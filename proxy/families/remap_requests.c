@@ -3,9 +3,11 @@
 
 #include "base/alloc.h"
 #include "base/resp/command_writer.h"
+#include "cluster/keyspace/key_name_positions.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/key_mapping.h"
 #include "proxy/dispatch/run.h"
 #include "proxy/locks/fenced_command.h"
@@ -22,34 +24,23 @@ static void copy_frame(const struct kw_request *req, struct kw_str *out) {
     kw_outq_append_to(&req->frame.rest, 0, out);
 }
 
-/* What the keys of some commands are like. */
-struct key_survey {
-    bool has_outdated;
-    bool mixes_databases; /* in one command, which is how MOVE and COPY are sent inside MULTI */
-    int database;         /* of the last key, or -1 */
-};
-
-static void survey_command(struct key_survey *survey, const struct kw_arg *argv, size_t argc) {
+static void find_keys(const struct kw_arg *argv, size_t argc, struct kw_key_positions *keys) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
-    if (cmd) (void)kw_command_keys(cmd, argv, argc, &keys);
-    for (unsigned i = 0; i < keys.count; i++) {
-        struct kw_arg key = argv[keys.pos[i]];
-        int database = (int)kw_namespace_database_of(key.data, key.len);
-        survey->has_outdated |= kw_namespace_is_outdated(key);
-        survey->mixes_databases |= i > 0 && database != survey->database;
-        survey->database = database;
-    }
-    kw_key_positions_deinit(&keys);
+    kw_key_positions_init(keys);
+    if (cmd) (void)kw_command_keys(cmd, argv, argc, keys);
 }
 
-static struct key_survey survey_frames(const struct kw_str *text) {
-    struct key_survey survey = {.database = -1};
+static bool has_outdated_key(const struct kw_str *text) {
     struct kw_arg frames = {text->data, text->len}, *argv = NULL;
-    for (size_t argc; (argc = kw_request_next_argv(&frames, &argv));) survey_command(&survey, argv, argc);
+    bool is_outdated = false;
+    for (size_t argc; !is_outdated && (argc = kw_request_next_argv(&frames, &argv));) {
+        struct kw_key_positions keys;
+        find_keys(argv, argc, &keys);
+        for (unsigned i = 0; i < keys.count; i++) is_outdated |= kw_namespace_is_outdated(argv[keys.pos[i]]);
+        kw_key_positions_deinit(&keys);
+    }
     kw_free(argv);
-    return survey;
+    return is_outdated;
 }
 
 /* ---- Parts */
@@ -62,7 +53,7 @@ static void resend_part(struct kw_worker *worker, struct kw_request *part) {
     struct kw_plan plan;
     copy_frame(part, &frame);
     struct kw_arg rest = {frame.data, frame.len};
-    if (part->parent->group->is_split && survey_frames(&frame).has_outdated) {
+    if (part->parent->group->is_split && has_outdated_key(&frame)) {
         size_t argc = kw_request_next_argv(&rest, &argv);
         kw_str_resp_array(&renamed, argc);
         for (size_t i = 0; i < argc; i++) {
@@ -108,12 +99,37 @@ static bool has_own_deadline(const struct kw_request *req) {
     return req->cmd->flags & KW_CMD_BLOCKING && !req->skip_total && req->until_us;
 }
 
+/*
+ * Outside database 0, a script that can use keys gets its database's prefix (lua/rewrite/keyspace_preamble.h). If it
+ * has no keys, that is one of its last two arguments.
+ */
+static unsigned database_of_keyless_script(const struct kw_arg *argv, size_t argc) {
+    for (size_t i = argc - 1; i >= 3 && i + 2 >= argc; i--) {
+        unsigned database = kw_namespace_database_of(argv[i].data, argv[i].len);
+        if (database && kw_arg_equals(argv[i], kw_namespace_get(database)->tag)) return database;
+    }
+    return 0;
+}
+
+/* Only the first key counts. The second key of MOVE or COPY can be in the database that it writes to. */
+static unsigned database_of_queued(const struct kw_request *req, const struct kw_arg *argv, size_t argc) {
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    unsigned database = database_of(req);
+    struct kw_key_positions keys;
+    find_keys(argv, argc, &keys);
+    if (keys.count > 0)
+        database = kw_namespace_database_of(argv[keys.pos[0]].data, argv[keys.pos[0]].len);
+    else if (cmd && kw_command_runs_script(cmd))
+        database = database_of_keyless_script(argv, argc);
+    kw_key_positions_deinit(&keys);
+    return database;
+}
+
 /* Selects the database of a command, and returns the namespace of its names. A transaction can have several. */
 static unsigned select_database(struct kw_session *session, const struct kw_request *req, const struct kw_arg *argv,
                                 size_t argc) {
-    struct key_survey survey = {.database = -1};
-    if (req->skip_total && database_of(req)) survey_command(&survey, argv, argc);
-    kw_session_select(session, survey.database < 0 ? database_of(req) : (unsigned)survey.database);
+    bool may_have_several = req->skip_total && database_of(req);
+    kw_session_select(session, may_have_several ? database_of_queued(req, argv, argc) : database_of(req));
     return req->has_call ? 0 : database_of(req) ? session->pipeline.ns : req->ns;
 }
 
@@ -126,6 +142,12 @@ static bool run_original(struct kw_session *session, const struct sent *sent, co
     kw_original_args_init(&original, worker->scripts.cache, select_database(session, sent->req, argv, argc), argv,
                           argc);
     const struct kw_command *cmd = kw_command_resolve(original.argv, original.argc);
+    if (!kw_original_args_are_complete(&original, worker->scripts.cache)) {
+        kw_original_args_deinit(&original);
+        return kw_command_fail(session, cmd,
+                               "TRYAGAIN The key families changed while this script was waiting, and the proxy no "
+                               "longer has it in its cache. It has not run. Send it again.");
+    }
     size_t words = cmd->traits & KW_TRAIT_MULTI_NOW ? 0 : sent->fence.argc;
     if (words) cmd = kw_command_resolve(sent->fence.argv, words);
     struct kw_mapping mapping = {.worker = worker, .cmd = cmd, .out = &command, .error = &error};
@@ -219,9 +241,8 @@ static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct s
         copy_frame(req, &sent->frames);
     bool is_cross_slot = req->flags & KW_REQF_LOCAL;
     if (is_cross_slot && req->skip_total) kw_str_append_text(&sent->frames, KW_RESP_EXEC);
-    struct key_survey survey = survey_frames(&sent->frames);
     if (is_cross_slot || req->group) return true;
-    return !survey.mixes_databases && (survey.has_outdated || (database_of(req) == 0 && req->slot >= 0));
+    return (database_of(req) == 0 && req->slot >= 0) || has_outdated_key(&sent->frames);
 }
 
 static void replay_head(struct kw_session *session, struct kw_request *head) {

@@ -31,9 +31,10 @@ static void test_wrapper_declares_every_key(void **state KW_UNUSED) {
     assert_false(kw_script_wrap_wanted(kw_command_lookup("mset", 4)));
     struct kw_str out = {0};
     kw_script_wrap_encode(&out, cmd, argv, KW_ARRAY_LEN(argv));
-    assert_string_equal(out.data, "*12\r\n$4\r\nEVAL\r\n$32\r\nreturn redis.pcall(unpack(ARGV))\r\n$1\r\n2\r\n"
-                                  "$1\r\na\r\n$1\r\nb\r\n$6\r\nMSETEX\r\n$1\r\n2\r\n$1\r\na\r\n$1\r\n1\r\n"
-                                  "$1\r\nb\r\n$1\r\n2\r\n$2\r\nNX\r\n");
+    assert_string_equal(out.data,
+                        "*12\r\n$4\r\nEVAL\r\n$41\r\n--keyway\nreturn redis.pcall(unpack(ARGV))\r\n$1\r\n2\r\n"
+                        "$1\r\na\r\n$1\r\nb\r\n$6\r\nMSETEX\r\n$1\r\n2\r\n$1\r\na\r\n$1\r\n1\r\n"
+                        "$1\r\nb\r\n$1\r\n2\r\n$2\r\nNX\r\n");
     kw_str_deinit(&out);
 }
 
