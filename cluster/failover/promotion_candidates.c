@@ -31,13 +31,24 @@ static enum lead find_lead_over_short_file(const struct kw_failover_input *input
     return !running && info->keys == 0 && primary->keys > 0 ? LEAD_POSSIBLE : LEAD_CERTAIN;
 }
 
+/*
+ * A replica has confirmed a transaction, and then rejects another write. A power failure now costs the primary that
+ * transaction. Each copy lacks something, so an operator must choose. Once the replica has left the set, the primary is
+ * the only in-sync copy, and needs no more proof than beside any other replica.
+ */
+static enum lead find_lead_of_diverged(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
+    const struct kw_node_info *primary = input->nodes[replica->primary_index].info;
+    bool lacks_proof = replica->sync == KW_SYNC_IN && primary->aof_offset <= 0;
+    return lacks_proof || !kw_failover_has_its_data(input, primary) ? LEAD_POSSIBLE : LEAD_NONE;
+}
+
 enum lead kw_candidate_lead(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
     KW_ASSERT(replica->primary_index >= 0);
     const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
     const struct kw_replication_position *recovered = &input->nodes[replica->primary_index].recovered;
     if (primary->loading) return LEAD_POSSIBLE;
     if (info->keys > 0 && primary->keys == 0) return LEAD_CERTAIN;
-    if (info->diverged) return primary->aof_offset > 0 && !primary->aof_stale ? LEAD_NONE : LEAD_POSSIBLE;
+    if (info->diverged) return find_lead_of_diverged(input, replica);
     bool member = replica->sync == KW_SYNC_IN;
     enum lead lead = primary->aof_offset < 0 ? find_lead_over_short_file(input, replica) : LEAD_NONE;
     if (lead != LEAD_NONE) return lead;

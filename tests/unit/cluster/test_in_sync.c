@@ -201,6 +201,23 @@ static void test_non_member_may_have_durable_writes(void **state KW_UNUSED) {
     assert_int_equal(plan_restart(cache, &empty, intact), REPLACED);
 }
 
+/* A replica that has rejected a write is never promoted. It may still have what a power failure has cost the primary.
+ */
+static void test_diverged_replica_of_a_restarted_primary(void **state KW_UNUSED) {
+    const struct kw_node_info complete = {.keys = 5, .aof_enabled = 1, .aof_offset = 100};
+    const struct kw_node_info booted = {.keys = 5, .aof_enabled = 1}, snapshot = {.keys = 5};
+    const struct kw_node_info truncated = {.keys = 5, .aof_enabled = 1, .aof_offset = -90};
+    const struct kw_node_info *diverged = REPLICA(.replid = "b", .link_down_s = -1, .keys = 5, .diverged = 1);
+    const struct kw_failover_node member = RUNNING(KW_SYNC_IN, diverged), other = RUNNING(KW_SYNC_OUT, diverged);
+    const struct kw_failover_input plain = {0}, durable = {.durable = 1};
+    assert_int_equal(plan_restart(durable, &complete, member), KEPT);
+    assert_int_equal(plan_restart(plain, &booted, member), WAITS);
+    assert_int_equal(plan_restart(plain, &booted, other), KEPT);
+    assert_int_equal(plan_restart(durable, &booted, other), WAITS);
+    assert_int_equal(plan_restart(plain, &truncated, other), WAITS);
+    assert_int_equal(plan_restart(plain, &snapshot, other), WAITS);
+}
+
 /* Offsets continue across a promotion, so they can corroborate the recorded history. */
 static void test_snapshot_of_another_history(void **state KW_UNUSED) {
     const struct kw_node_info earlier = {.keys = 5, .replid2 = "b", .second_offset = 51};
@@ -319,6 +336,7 @@ int main(void) {
         cmocka_unit_test(test_a_kept_primary_may_lose_its_last_keys),
         cmocka_unit_test(test_non_member_may_have_durable_writes),
         cmocka_unit_test(test_abandoned_candidate_returns_as_a_primary),
+        cmocka_unit_test(test_diverged_replica_of_a_restarted_primary),
         cmocka_unit_test(test_snapshot_of_another_history),
         cmocka_unit_test(test_non_member_outranks_a_primary_that_lost_data),
         cmocka_unit_test(test_short_append_only_file),
