@@ -86,7 +86,7 @@ struct kw_failover {
     uint64_t step_started_ms;     /* when it started */
     uint64_t step_op_version;     /* the operation that it belongs to */
     bool busy;
-    uint64_t ended_ms;
+    uint64_t ended_ms;  /* when a role or the leader last changed; earlier INFO may have old roles */
     unsigned bump_turn; /* selects the next node that helps to break a tie of epochs */
     LIST_HEAD(, kw_failover_waiter) waiters;
     const char *cancel_reason; /* static; why the last operation was canceled */

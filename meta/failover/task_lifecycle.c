@@ -18,7 +18,13 @@ static void remap_node_states(struct kw_failover *failover, struct kw_map *map) 
     struct kw_failover_node_state *fresh = kw_calloc(map->node_count + 1, sizeof(*fresh));
     for (unsigned i = 0; failover->map && i < failover->map->node_count; i++) {
         int at = kw_map_find(map, failover->map->nodes[i].id);
-        if (at >= 0) fresh[at] = failover->node_states[i];
+        if (at < 0) continue;
+        fresh[at] = failover->node_states[i];
+        /*
+         * The observer can record a primary whose last INFO shows a replica of its predecessor. The planner would
+         * conclude that it has stepped down, and return the shard to that predecessor.
+         */
+        if (map->nodes[at].primary && !failover->map->nodes[i].primary) failover->ended_ms = kw_clock_ms();
     }
     unsigned *slots = kw_map_slot_counts(map);
     for (unsigned i = 0; i < map->node_count; i++) fresh[i].slots = slots[i];

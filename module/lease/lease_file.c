@@ -82,10 +82,24 @@ bool kw_lease_file_enable(uint64_t epoch) {
     return enabled = has_file;
 }
 
+static bool names_this_node(const kw_order *order) {
+    return strcmp(order->primary.bytes, kw_node_own_id()) == 0;
+}
+
+/*
+ * Two orders must survive a power failure, and are synced:
+ *
+ * - The first one. A node without any ignores those of its peers, and copies any node that claims its slots. The leader
+ *   would take that for a manual failover.
+ * - That of the node's promotion. If a stale claim demotes it, it would obey its predecessor again. The leader would
+ *   conclude that it has stepped down, and return the shard to the older copy.
+ */
 void kw_lease_file_save_order(const kw_order *order) {
     if (order->term == saved.order.term) return;
+    bool is_first = saved.order.term == 0;
+    bool promotes = names_this_node(order) && !names_this_node(&saved.order);
     saved.order = *order;
-    if (has_file) (void)write_file(false);
+    if (has_file) (void)write_file(is_first || promotes);
 }
 
 void kw_lease_file_save_aof(kw_aof_record record) {

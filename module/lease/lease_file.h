@@ -37,7 +37,7 @@ bool kw_lease_file_load(void);
  */
 bool kw_lease_file_enable(uint64_t epoch);
 bool kw_lease_file_disable(void);
-/* Stores the order. A power failure can bring back an earlier one, whose primary has no lease. */
+/* Stores the order. A power failure can bring back an earlier one, but not from before this node's promotion. */
 void kw_lease_file_save_order(const kw_order *order);
 /* Stores the record for the next process. A failed write is repeated with the next call. */
 void kw_lease_file_save_aof(kw_aof_record record);
