@@ -2,7 +2,7 @@ add_link_options(${no_lto_link_flags})
 
 # Redirects calls to FUNCTION to __wrap_FUNCTION if `source` defines it, so that a test can mock a dependency.
 function(kw_wrap target source)
-  file(STRINGS ${source} wrapped REGEX "^[a-z].*__wrap_[a-z0-9_]+\\(.*[{,]$")
+  file(STRINGS ${source} wrapped REGEX "^[A-Za-z].*__wrap_[a-z0-9_]+\\(.*[{,]$")
   foreach(line ${wrapped})
     string(REGEX REPLACE ".*__wrap_([a-z0-9_]+).*" "\\1" function "${line}")
     target_link_options(${target} PRIVATE -Wl,--wrap=${function})

@@ -370,14 +370,22 @@ void check_map(void) {
     }
 }
 
-/* Returns true if no node is known to have the shard's data, so that an operator must decide. */
+/*
+ * Returns true if no node is known to have the shard's data, so that an operator must decide.
+ *
+ * A boot may have cost the primary the end of its append-only file, and no node can tell how much. The guarantee
+ * excuses that only if no in-sync copy has kept those writes. A running member that has rejected another write may
+ * have them. Each of the two copies may then lack a part of a transaction that the other one has.
+ */
 static bool needs_operator(int shard) {
     const struct node *primary = &sim.nodes[sim.primary[shard]];
     bool lost = !is_running(sim.primary[shard]) || primary->wiped || (!primary->primary && !primary->rule->demoted);
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         long long owed_offset = sim.map->nodes[kw_map_find(sim.map, sim.nodes[i].id)].owed_offset;
         bool is_complete = node_offset(i) + 1 >= owed_offset && !sim.nodes[i].differs_ms;
-        if (sim.nodes[i].shard == shard && is_member(i) && node_is_eligible(i) && is_complete) return false;
+        if (sim.nodes[i].shard != shard || !is_member(i)) continue;
+        if (node_is_eligible(i) && is_complete) return false;
+        lost |= primary->is_unproven && is_running(i) && sim.nodes[i].differs_ms;
     }
     return lost;
 }
@@ -782,6 +790,15 @@ static void cut_off_handover(void) {
     request_planned();
 }
 
+/* The pause postpones writes that have passed the filter, and may end after the lease. */
+static void pause_isolated_primary(void) {
+    int nth = pick_primary();
+    if (!is_running(nth)) return;
+    sim_trace("* node %d is paused", nth);
+    node_pause(nth, KW_RULE_LEASE_MS + sim_pick(3000), false);
+    isolate_at_once(nth);
+}
+
 /* A replica leaves the set and returns while the leader changes. */
 static void delay_grants(void) {
     sim.delays_grant = true;
@@ -889,6 +906,7 @@ static void (*const faults[])(void) = {
     claim_dropped_slots,
     pause_leader,
     cut_off_handover,
+    pause_isolated_primary,
 };
 enum { SERVICE_FAULTS = 7 };
 
@@ -1182,6 +1200,65 @@ static void stall_replica_and_lose_primary(int primary, int replica) {
     node_freeze(primary);
 }
 
+static void boot(int nth) {
+    node_kill(nth);
+    host_boot(nth, false);
+    node_restart(nth, true);
+}
+
+static void boot_behind_diverged_member(int primary, int replica) {
+    if (!node_reject_write(replica)) sim_fail("the replica has no link");
+    node_kill(primary);
+    sim_run(500);
+    boot(primary);
+    sim_run(SCENARIO_MS / 2);
+    if (!needs_operator(0)) sim_fail("a copy is known to be complete");
+    if (node_serves(primary)) sim_fail("a primary serves without the writes that a member may have");
+}
+
+/* Neither copy is known to have every write, so the shard must wait for an operator. */
+static void test_boot_behind_a_diverged_member(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 12; seed++)
+        assert_false(run_pair(seed, boot_behind_diverged_member));
+}
+
+/* Without its first order, a node would count as unmanaged. Without that of its promotion, it would have stepped down.
+ */
+static void test_orders_survive_a_boot(void **state KW_UNUSED) {
+    scenario_init(1, NULL, false);
+    sim.shards = 2;
+    scenario_start();
+    node_kill(sim.primary[0]);
+    sim_run(JOIN_MS);
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        boot(i);
+        if (!sim.nodes[i].rule->order.term) sim_fail("a node has forgotten its first order");
+    }
+    if (!kw_rule_leads(sim.nodes[sim.primary[0]].rule)) sim_fail("a node has forgotten its promotion");
+    if (scenario_finish()) fail_msg("%s", sim.violation);
+}
+
+static void hide(int nth) {
+    sim.reliable = false;
+    node_set_partitioned(nth, false, true);
+}
+
+/* The leader gives the hidden successor up. The former primary follows it, so the map takes the roles from gossip. */
+static void lose_lease_file_behind_hidden_successor(int primary, int replica KW_UNUSED) {
+    sim.at_takeover = hide;
+    node_kill(primary);
+    sim_run(1000);
+    host_boot(primary, true);
+    node_restart(primary, true);
+    sim_run(SCENARIO_MS / 2);
+}
+
+/* The last INFO of the new primary shows a replica of the old one. It has not stepped down since. */
+static void test_info_from_before_a_role_change_is_ignored(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 12; seed++)
+        assert_true(run_pair(seed, lose_lease_file_behind_hidden_successor));
+}
+
 static void test_busy_nodes_keep_their_roles(void **state) {
     (void)state;
     for (uint64_t seed = 1; seed <= SCENARIO_SEEDS; seed++) {
@@ -1286,6 +1363,92 @@ static void test_dropped_slots_survive_a_stale_claim(void **state KW_UNUSED) {
     }
 }
 
+/* The primary freezes with a heartbeat in each of its output buffers. */
+static void freeze_with_claim(int nth) {
+    bus_broadcast(nth);
+    node_freeze(nth);
+    sim.nodes[nth].host_is_down = true;
+    for (unsigned ms = 0; sim.primary[0] == nth && ms < SCENARIO_MS; ms += 100) sim_run(100);
+    if (sim.primary[0] == nth) sim_fail("the primary was not replaced");
+}
+
+/* The queued claim beats the successor's epoch, so the fence must discard it. */
+static void freeze_with_higher_epoch(int nth) {
+    struct node_table *table = &sim.nodes[nth].table;
+    table->current_epoch += SHARDS_MAX;
+    table->epochs[nth] = table->current_epoch;
+    freeze_with_claim(nth);
+}
+
+/* The successor takes the same epoch, so the fence must come before the server resolves that collision. */
+static void freeze_with_same_epoch(int nth) {
+    (void)table_bump_epoch(nth);
+    freeze_with_claim(nth);
+}
+
+/* The same in a script, which only a successor's order interrupts. */
+static void freeze_in_script(int nth) {
+    node_start_script(nth, SCENARIO_MS);
+    freeze_with_same_epoch(nth);
+}
+
+/* The node reads the leader's grant before that order. */
+static void freeze_in_script_until_granted(int nth) {
+    char serial[KW_TOPO_ID_LEN + 1], term[KW_TOPO_ID_LEN + 1];
+    freeze_in_script(nth);
+    const struct node *successor = &sim.nodes[sim.primary[0]];
+    snprintf(serial, sizeof(serial), "%llu", (unsigned long long)sim.nodes[nth].rule->serial);
+    snprintf(term, sizeof(term), "%llu", (unsigned long long)successor->rule->order.term);
+    const char *grant[] = {"KW.LEASE", "GRANT", serial, "0", "0", term, successor->id, "0", NULL};
+    if (!server_accepts(nth, true, grant)) sim_fail("the grant was rejected");
+}
+
+/* Redis 7.0 has marked the slots as unclaimed, so a claim of any epoch wins them unless the marks were cleared. */
+static void freeze_after_restoring_slots(int nth) {
+    on_stop_service(0, 0, 4 * JOIN_MS);
+    node_set_stalled(nth + 1, true);
+    sim_run(3 * JOIN_MS);
+    if (node_has_slots(nth)) sim_fail("the slots were not dropped");
+    node_set_stalled(nth + 1, false);
+    sim_run(2 * JOIN_MS);
+    freeze_with_claim(nth);
+}
+
+/*
+ * A migration that was already running gives the successor one more slot. A stale claim then no longer demotes it, but
+ * makes it delete the keys of all the others. So the fence must stop that claim.
+ */
+static void test_fence_stops_a_partial_claim(void **state KW_UNUSED) {
+    static void (*const freezes[])(int nth) = {freeze_with_higher_epoch, freeze_with_same_epoch, freeze_in_script,
+                                               freeze_in_script_until_granted, freeze_after_restoring_slots};
+    for (uint64_t seed = 1; seed <= 2 * SCENARIO_SEEDS; seed++) {
+        scenario_init(seed, NULL, false);
+        sim.shards = 2;
+        scenario_start();
+        int old = sim.primary[0];
+        freezes[seed % KW_ARRAY_LEN(freezes)](old);
+        int successor = sim.primary[0];
+        table_assign(successor, 1U << (SLOTS - 1), successor);
+        node_thaw(old);
+        sim_run(JOIN_MS);
+        if (sim.items[sim.nodes[successor].head].lacks_keys) sim_fail("the keys were deleted");
+        if (!node_serves(successor)) sim_fail("the successor does not serve");
+        if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
+    }
+}
+
+/* Redis 8 does not filter a postponed write again. */
+static void test_postponed_writes_need_a_lease(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 4; seed++) {
+        scenario_init(seed, NULL, false);
+        sim.shards = 1;
+        scenario_start();
+        pause_isolated_primary();
+        sim_run(2 * JOIN_MS);
+        if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
+    }
+}
+
 /* The former primary stays dead. With one shard, only a replica can help its successor to a higher epoch. */
 static void test_tie_with_a_dead_primary_is_broken(void **state KW_UNUSED) {
     for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 4; seed++) {
@@ -1366,6 +1529,11 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_stale_claim_is_harmless),
         cmocka_unit_test(test_stale_claim_does_not_tear_a_script),
         cmocka_unit_test(test_dropped_slots_survive_a_stale_claim),
+        cmocka_unit_test(test_fence_stops_a_partial_claim),
+        cmocka_unit_test(test_postponed_writes_need_a_lease),
+        cmocka_unit_test(test_boot_behind_a_diverged_member),
+        cmocka_unit_test(test_orders_survive_a_boot),
+        cmocka_unit_test(test_info_from_before_a_role_change_is_ignored),
         cmocka_unit_test(test_tie_with_a_dead_primary_is_broken),
         cmocka_unit_test(test_partitioned_leader_steps_down),
         cmocka_unit_test(test_replica_of_other_shard_is_not_promoted),

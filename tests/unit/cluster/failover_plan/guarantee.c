@@ -75,5 +75,5 @@ void check_write(int nth) {
     guarantee->last_write = node->head;
     guarantee->last_term = term;
     guarantee->last_run = sim.processes[NODE(nth)].run;
-    guarantee->wiped = node->wiped = false;
+    guarantee->wiped = node->wiped = node->is_unproven = false;
 }

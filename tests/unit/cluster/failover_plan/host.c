@@ -402,6 +402,7 @@ void host_boot(int nth, bool is_new) {
     if (is_new) host->synced_file.size = 0;
     host->file = host->synced_file;
     host->boot_id = ++sim.count;
+    sim.nodes[nth].is_unproven = !is_new;
 }
 
 void host_load(int nth) {

@@ -100,6 +100,7 @@ struct node {
     bool host_is_down;    /* while it is frozen, its kernel does not respond either */
     bool restarted;       /* as a replica, and it has not synced since */
     bool wiped;           /* it has restarted without its data, and has neither synced nor served since */
+    bool is_unproven;     /* its host has booted since it last served, so nothing vouches for the end of its file */
     uint64_t differs_ms;  /* since when a replica's offset has not described its data; or 0 */
     unsigned rejected_writes, pauses, full_syncs, torn_scripts;
     enum { NO_SCRIPT, LEADER_SCRIPT, LONG_SCRIPT } script; /* a client's long one yields to the event loop */
