@@ -280,7 +280,10 @@ static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *re
         return KW_STATUS_NOMODULE;
     bool is_final = !kw_txn_is_rejection(reply->data, reply->len) ||
                     (!txn->attempt.committed && !kw_txn_is_transient_error(reply->data, reply->len));
-    set_text(is_final ? &txn->detail : &txn->last_error, *reply);
+    /* The client gets the last error at its deadline, and could not follow a redirect. */
+    bool is_redirect =
+        kw_starts_with(reply->data, reply->len, "-MOVED ") || kw_starts_with(reply->data, reply->len, "-ASK ");
+    if (is_final || !is_redirect) set_text(is_final ? &txn->detail : &txn->last_error, *reply);
     return is_final ? KW_STATUS_ERROR : KW_STATUS_MOVED;
 }
 

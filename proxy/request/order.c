@@ -4,8 +4,13 @@
  */
 #include "proxy/request/order.h"
 
+#include <stdlib.h>
 #include <string.h>
 
+#include "base/alloc.h"
+#include "base/resp/request_parser.h"
+#include "base/str.h"
+#include "lua/rewrite/database_scripts.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/routing_table.h"
@@ -121,26 +126,93 @@ void kw_order_note_txn(struct kw_worker *worker, const struct kw_request *req, c
     }
 }
 
-/* Returns true if the requests share a key, or if that cannot be determined. */
-static bool share_key(const struct kw_request *a, const struct kw_request *b) {
-    enum { COMPARED_ARGS_MAX = 64 };
-    struct kw_request_keys first, second;
-    bool shared = !kw_request_keys_init(&first, a) || first.argc > COMPARED_ARGS_MAX;
-    shared |= !kw_request_keys_init(&second, b) || second.argc > COMPARED_ARGS_MAX;
-    for (unsigned i = 0; !shared && i < first.keys.count; i++) {
-        for (unsigned k = 0; !shared && k < second.keys.count; k++)
-            shared = kw_arg_same(first.argv[first.keys.pos[i]], second.argv[second.keys.pos[k]]);
+/* ---- Overtaken requests */
+
+/* The keys of a command, or of all commands of a transaction. */
+struct key_set {
+    struct kw_str frame; /* a copy of the request's frame, unless that is contiguous */
+    struct kw_str keys;  /* a sorted array of struct kw_arg, which point into the frame */
+    bool is_unknown;     /* the request may use any key of its slot */
+};
+
+static int compare_keys(const void *first, const void *second) {
+    const struct kw_arg *a = first, *b = second;
+    if (a->len != b->len) return a->len < b->len ? -1 : 1;
+    return memcmp(a->data, b->data, a->len);
+}
+
+static size_t count_keys(const struct key_set *set) {
+    return set->keys.len / sizeof(struct kw_arg);
+}
+
+/* Returns false if the command can reach keys without naming them. A script counts with the keys that it declares. */
+static bool add_keys(struct key_set *set, const struct kw_arg *argv, size_t argc) {
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    if (!cmd || kw_db_script_args_start(argv, argc)) return false;
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    int count = kw_command_keys(cmd, argv, argc, &keys);
+    for (unsigned i = 0; i < keys.count; i++) kw_str_append(&set->keys, &argv[keys.pos[i]], sizeof(*argv));
+    kw_key_positions_deinit(&keys);
+    bool uses_keys = cmd->key_spec_count > 0 || cmd->acl_categories & KW_ACL_KEYSPACE || cmd->flags & KW_CMD_WRITE;
+    return count > 0 || (count == 0 && !uses_keys);
+}
+
+static void key_set_init(struct key_set *set, const struct kw_request *req) {
+    struct kw_arg rest = kw_frame_chunk(&req->frame), *argv = NULL;
+    *set = (struct key_set){0};
+    if (req->frame.rest.bytes) {
+        kw_str_append(&set->frame, rest.data, rest.len);
+        kw_outq_append_to(&req->frame.rest, 0, &set->frame);
+        rest = (struct kw_arg){set->frame.data, set->frame.len};
     }
-    kw_request_keys_deinit(&first);
-    kw_request_keys_deinit(&second);
-    return shared;
+    set->is_unknown = rest.len == 0;
+    while (rest.len > 0 && !set->is_unknown) {
+        size_t argc = kw_request_next_argv(&rest, &argv);
+        size_t first = req->wrapped_script ? KW_WRAPPED_CALL_ARG : 0;
+        set->is_unknown = argc <= first || !add_keys(set, argv + first, argc - first);
+    }
+    kw_free(argv);
+    if (set->keys.len) qsort(set->keys.data, count_keys(set), sizeof(struct kw_arg), compare_keys);
+}
+
+static void key_set_deinit(struct key_set *set) {
+    kw_str_deinit(&set->frame);
+    kw_str_deinit(&set->keys);
+}
+
+/* Returns true if the request has one of these keys, or if that cannot be determined. */
+static bool shares_key(const struct kw_request *req, const struct key_set *others) {
+    struct key_set own;
+    key_set_init(&own, req);
+    const struct kw_arg *keys = (const struct kw_arg *)own.keys.data;
+    bool is_shared = own.is_unknown || others->is_unknown;
+    for (size_t i = 0; i < count_keys(&own) && count_keys(others) > 0 && !is_shared; i++)
+        is_shared = bsearch(&keys[i], others->keys.data, count_keys(others), sizeof(*keys), compare_keys) != NULL;
+    key_set_deinit(&own);
+    return is_shared;
+}
+
+static bool may_be_overtaken(const struct kw_request *req, const struct kw_request *done) {
+    if (req->state != KW_REQ_PARKED || req->slot != done->slot || req->reply.bytes == 0 || req->overtaken) return false;
+    if (req->parent && req->parent == done->parent) return false; /* the same command on another shard */
+    return !(req->flags & done->flags & KW_REQF_READONLY);
 }
 
 void kw_order_note_ran(struct kw_request *done) {
-    for (struct kw_request *req = done->active_prev; req; req = req->active_prev) {
-        if (req->state != KW_REQ_PARKED || req->slot != done->slot || req->reply.bytes == 0) continue;
-        if (req->parent && req->parent == done->parent) continue; /* the same command on another shard */
-        if ((req->flags & KW_REQF_READONLY) && (done->flags & KW_REQF_READONLY)) continue;
-        if (share_key(req, done)) req->overtaken = true;
+    struct kw_request *req = done->active_prev;
+    while (req && !may_be_overtaken(req, done)) req = req->active_prev;
+    if (!req) return;
+    struct key_set keys;
+    key_set_init(&keys, done);
+    for (; req; req = req->active_prev) {
+        if (!may_be_overtaken(req, done) || !shares_key(req, &keys)) continue;
+        req->overtaken = true;
+        if (!kw_request_has_error(req, "TRYAGAIN")) continue; /* any other error does not blame a timeout */
+        kw_request_reply_error(req->pipeline->worker, req,
+                               "TRYAGAIN Slot %d was migrating or locked, and a later command of this pipeline has "
+                               "already run on the same key. The command did not run.",
+                               req->slot);
     }
+    key_set_deinit(&keys);
 }

@@ -1,7 +1,7 @@
 /*
  * A table maps each error prefix to an action and a retry delay. The command did not run in any of these cases, so a
- * retry is safe. Invalid scripts are not retried. The request keeps the error, which the client gets if request-timeout
- * expires.
+ * retry is safe. Invalid scripts are not retried. A parked request keeps the error that its client gets if it cannot be
+ * retried in time or in order. That is never a redirect, which a standalone client could not follow.
  */
 #include "proxy/request/redirects_and_retries.h"
 
@@ -121,6 +121,15 @@ static bool needs_entire_slot(const struct kw_request *req) {
            (req->flags & KW_REQF_SCRIPT && req->ns && kw_namespace_is_single_slot(kw_namespace_get(req->ns)));
 }
 
+/* The node and the proxy disagree about the command's keys, so a retry would get the same redirect. */
+static void reply_misrouted(struct kw_link *link, struct kw_request *req) {
+    req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
+    kw_request_reply_error(link->worker, req,
+                           "ERR Node %s expects the command's keys in another slot than the proxy does. The command "
+                           "did not run. Check that all nodes have the same version and modules.",
+                           link->node->addr);
+}
+
 static bool park_for_retry(struct kw_link *link, struct kw_request *req, const struct error_rule *row, const char *text,
                            size_t len) {
     struct kw_worker *worker = link->worker;
@@ -129,6 +138,7 @@ static bool park_for_retry(struct kw_link *link, struct kw_request *req, const s
     struct kw_node *node = NULL;
     if (row->action == ACT_MOVED || row->action == ACT_ASK) {
         node = parse_redirect(link, req, text, len, &valid);
+        if (!valid && !(req->flags & KW_REQF_SCRIPT)) reply_misrouted(link, req);
         if (!valid) return false;
         if (!node) delay_ms = 5;
         if (node) node->redirected_us = kw_worker_now_us(worker);
@@ -154,6 +164,10 @@ static bool park_for_retry(struct kw_link *link, struct kw_request *req, const s
         kw_slots_moved(worker, (unsigned)req->slot, node);
     } else if ((row->action == ACT_ASK || row->action == ACT_WAIT_OPEN) && req->slot >= 0) {
         kw_slots_open(worker, (unsigned)req->slot);
+    }
+    if (row->action == ACT_MOVED || row->action == ACT_ASK || row->action == ACT_WAIT_OPEN) {
+        req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
+        kw_request_reply_error(worker, req, KW_STILL_MIGRATING, req->slot);
     }
     worker->stats.redirects++;
     if (req->attempts < UINT8_MAX) req->attempts++;

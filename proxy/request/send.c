@@ -114,8 +114,6 @@ static KW_NOINLINE void expire_request(struct kw_worker *worker, struct kw_reque
         /* The missing primary or replicas explain more than any earlier rejection. */
     } else if (req->reply.bytes == 0) {
         reply_unavailable(worker, req);
-    } else if (kw_request_has_error(req, "ASK") || kw_request_has_error(req, "MOVED")) {
-        kw_request_reply_error(worker, req, KW_STILL_MIGRATING, req->slot);
     }
     req->pipeline->last_timeout_ms = kw_worker_mark_ms(worker);
     if (req->flags & KW_REQF_STREAMED) kw_upload_cancel(req);
@@ -441,7 +439,7 @@ static void pass(struct kw_pipeline *pipeline) {
         }
         if (req->state != KW_REQ_PARKED) continue;
         if (req->overtaken) {
-            /* Running it now would reverse the order, so the client gets the node's rejection. */
+            /* Running it now would reverse the order, so the client gets the error that it has kept. */
             kw_request_complete_active(worker, req);
             if (pipeline->closing) return;
             continue;

@@ -10,6 +10,7 @@ import time
 import pytest
 
 import harness
+from delay_relay import DelayRelay
 
 
 @pytest.mark.tsan
@@ -159,6 +160,110 @@ class Redirects(harness.ProxyTest):
         finally:
             owner("CLUSTER", "ADDSLOTS", self.slot)
         self.assertEqual(c.read_n(2), [b"OK", b"x"])
+
+
+@pytest.mark.core
+@pytest.mark.long
+class UnnoticedMigration(harness.ProxyTest):
+    """The proxy sends a whole pipeline to a slot before the first ASK tells it that the slot is migrating."""
+
+    PRIMARIES = 2
+    DIRECTIVES = {"workers": 1, "request-timeout": 20000, "topology-refresh": 60000}
+    TAGS = {0: "{half}", 3: "{db3q}"}
+
+    @contextlib.contextmanager
+    def migrating(self, database=0):
+        """Yields a client of a new proxy. The key {half}kept is still on the source, and {half}new does not exist."""
+        self.cluster.flush()
+        proxy = self.start_proxy(self.DIRECTIVES)
+        with proxy.client() as c:
+            harness.wait_until(lambda: c("INFO", "everything").count(b"state=ok") == self.PRIMARIES, 10, "the first poll")
+            self.assertNoErrors(c.pipeline([("SELECT", database), ("SET", "{half}kept", 1)]))
+            slot = harness.slot_of(self.TAGS[database])
+            target = next(node for node in self.cluster.nodes if node is not self.cluster.owner(slot))
+            self.move = self.cluster.move(slot, target).begin()
+            try:
+                yield c
+            finally:
+                self.move.move_all().finish()
+        proxy.stop()
+
+    def test_command_follows_ask_after_a_later_one_has_run_on_another_key(self):
+        later = {
+            "transaction": [("MULTI",), ("INCR", "{half}kept"), ("PING",), ("EXEC",)],
+            "transaction with a script": [("MULTI",), ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "{half}kept"), ("EXEC",)],
+            "many arguments": [("BITFIELD", "{half}kept", *("INCRBY", "u8", 0, 1) * 20)],
+            "large value": [("SET", "{half}kept", b"v" * 40000)],
+        }
+        for database in self.TAGS:
+            for kind, commands in later.items():
+                with self.migrating(database) as c:
+                    replies = c.pipeline([("SADD", "{half}new", "member"), *commands])
+                    self.assertEqual((replies[0], c("SCARD", "{half}new")), (1, 1), (database, kind))
+                    self.assertNoErrors(replies)
+
+    def test_long_command_follows_ask_after_a_later_one_has_run(self):
+        with self.migrating() as c:
+            self.assertEqual(c.pipeline([("SADD", "{half}new", *range(100)), ("INCR", "{half}kept")]), [100, 2])
+
+    def test_command_fails_clearly_after_a_later_one_has_run_on_its_key(self):
+        """The migration is canceled between the two commands, so the source rejects only the first."""
+
+        class Canceling(DelayRelay):
+            def send(self, target, chunks):
+                with contextlib.suppress(OSError):
+                    for _, data in iter(chunks.get, (0, b"")):
+                        end = data.find(b"first\r\n")
+                        if end >= 0:
+                            end += len(b"first\r\n")
+                            source("CLUSTER", "SETSLOT", slot, "MIGRATING", other.id)
+                            asks = source.error_count("ASK")
+                            target.sendall(data[:end])
+                            harness.wait_until(lambda asks=asks: source.error_count("ASK") > asks, 10, "the ASK")
+                            source("CLUSTER", "SETSLOT", slot, "STABLE")
+                        target.sendall(data[max(end, 0) :])
+
+        cluster = harness.Cluster(2)
+        self.addCleanup(cluster.stop)
+        slot = harness.slot_of(self.TAGS[3])
+        source = cluster.owner(slot)
+        other = next(node for node in cluster.nodes if node is not source)
+        relay = Canceling(source.port, 0)
+        self.addCleanup(relay.listener.close)
+        port = relay.listener.getsockname()[1]
+        source("CONFIG", "SET", "cluster-announce-port", port)
+        harness.wait_until(lambda: b":%d@" % port in other("CLUSTER", "NODES"), 30, "the announced port")
+        write = ("SET", "{half}new", "second")
+        for later in ([write], [("MULTI",), ("PING",), write, ("EXEC",)]):
+            proxy = self.start_proxy(self.DIRECTIVES, nodes=cluster)
+            with proxy.client() as c:
+                self.assertNoErrors(c.pipeline([("SELECT", 3), ("DEL", "{half}new")]))
+                replies = c.pipeline([("SET", "{half}new", "first"), *later])
+                self.assertRegex(replies[0].text, "^TRYAGAIN .* a later command .* The command did not run")
+                self.assertEqual(c("GET", "{half}new"), b"second")
+
+    def test_no_request_gets_a_redirect_at_its_deadline(self):
+        """The target does not import the slot, so the two nodes redirect to each other."""
+        other_slot = next(key for key in map(str, range(100)) if harness.slot_of(key) != harness.slot_of("{half}"))
+        requests = [
+            [("SET", "{half}new", 1)],
+            [("BLPOP", "{half}new", 0.01)],
+            [("MGET", "{half}new", other_slot)],
+            [("EVAL", "return redis.call('INCR', KEYS[1])", 1, "{half}new")],
+            [("MULTI",), ("INCR", "{half}new"), ("EXEC",)],
+            [("SUNION", "{half}new", other_slot)],
+            [("MULTI",), ("GET", "{half}new"), ("GET", other_slot), ("EXEC",)],
+        ]
+        with self.migrating() as c:
+            self.move.dst("CLUSTER", "SETSLOT", self.move.slot, "STABLE")
+            c.ok("CONFIG", "SET", "request-timeout", 500)
+            replies = [c.pipeline(commands)[-1] for commands in requests]
+            self.move.begin()
+        for reply in replies:
+            self.assertError(reply, ("TRYAGAIN", "TIMEOUT", "INDOUBT"))  # a cross-slot request, or a retry in flight
+            self.assertNotRegex(reply.text, "ASK|MOVED")
+            if reply.code == "TRYAGAIN":
+                self.assertRegex(reply.text, "migrat.* did not run")
 
 
 class Loading(harness.ProxyTest):
