@@ -17,6 +17,7 @@
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
+#include "proxy/upstream/link.h"
 #include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/upstream.h"
 
@@ -39,6 +40,23 @@ static void activate(struct kw_worker *worker, const struct kw_family_version *v
     worker->keyspace.families_digest = version->digest;
 }
 
+/*
+ * CLIENT PAUSE postpones a read after the node has checked its names. A change does not wait for a replica that is no
+ * longer in sync. That replica could later apply the change, run the read, and report the moved key as missing. Closing
+ * the connection repeats the read with its new names.
+ */
+static void close_stalled_replica_links(struct kw_worker *worker) {
+    uint64_t now_us = kw_worker_now_us(worker);
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        for (struct kw_link *link = node->all, *next; link; link = next) {
+            next = link->next;
+            bool awaits_reply = link->head && !link->paused && !(link->head->flags & KW_REQF_REPLYING);
+            if (kw_link_is_replica(link) && awaits_reply && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US)
+                kw_link_close(link, "the key families changed while it was unresponsive");
+        }
+    }
+}
+
 static void switch_worker(struct kw_worker *worker, void *ctx) {
     struct kw_family_version *version = ctx;
     bool renames = !kw_families_same_mapping(kw_namespace_families(), version->families);
@@ -56,6 +74,7 @@ static void switch_worker(struct kw_worker *worker, void *ctx) {
         kw_pubsub_rename(session);
     }
     if (renames) kw_tracking_rename_all(worker);
+    if (renames) close_stalled_replica_links(worker);
     KW_ASSERT(version->workers > 0);
     version->workers--;
 }

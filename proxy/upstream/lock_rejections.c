@@ -67,22 +67,36 @@ void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t 
 }
 
 static bool lists_command(const char *text, size_t len, const char *name) {
-    for (size_t at = 0; text[0] == '*' && at + strlen(name) <= len; at++) {
+    for (size_t at = 0; at + strlen(name) <= len; at++) {
         if (text[at] == '\n' && strncasecmp(text + at, name, strlen(name)) == 0) return true;
     }
     return false;
 }
 
+static void set_module(struct kw_link *link, enum kw_module_state module) {
+    link->locks.module = link->node->module = link->worker->links.module = module;
+    link->worker->links.has_missed_module |= module == KW_MODULE_ABSENT;
+}
+
+/*
+ * A server looks up a command before it checks the login and the permissions, so any other error shows that the module
+ * is loaded. The server's version stays unknown, but the extra commands for Redis 7.0 do no harm elsewhere.
+ */
+static void on_version_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    set_module(link, kw_starts_with(text, len, "-ERR unknown command") ? KW_MODULE_ABSENT : KW_MODULE_LOADED_7_0);
+}
+
+/* If an error counted as a missing module, EXEC would skip the check of its watched names, and miss a write. */
 static void on_probe_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
-    if (!lists_command(text, len, "\n" KW_MODULE_VERSION_COMMAND "\r")) {
-        link->locks.module = KW_MODULE_ABSENT;
+    static const struct kw_reply_handler version_handler = {.reply = on_version_reply, .is_setup = true};
+    if (text[0] != '*') {
+        if (kw_link_send_command(link, &version_handler, KW_MODULE_VERSION_COMMAND))
+            kw_link_close(link, "out of memory");
+    } else if (!lists_command(text, len, "\n" KW_MODULE_VERSION_COMMAND "\r")) {
+        set_module(link, KW_MODULE_ABSENT);
     } else {
-        link->locks.module = lists_command(text, len, "\nwaitaof\r") ? KW_MODULE_LOADED : KW_MODULE_LOADED_7_0;
+        set_module(link, lists_command(text, len, "\nwaitaof\r") ? KW_MODULE_LOADED : KW_MODULE_LOADED_7_0);
     }
-    link->node->module = link->locks.module;
-    if (text[0] != '*') return;
-    link->worker->links.module = link->locks.module;
-    link->worker->links.has_missed_module |= link->locks.module == KW_MODULE_ABSENT;
 }
 
 bool kw_worker_has_module(const struct kw_worker *worker) {

@@ -130,6 +130,35 @@ class OutdatedProxy(MovesTest):
                 self.c.ok("HSET", KEY, "data", 1)
                 self.assertEqual([c.pipeline(transaction)[-1] for c in clients], [None, None, [b"PONG"], [b"PONG"]], change)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_watch_spans_a_change_on_a_connection_that_cannot_list_commands(self):
+        """The proxy's first probe for the module fails on the connection that WATCH opens."""
+        transaction = [("MULTI",), ("PING",), ("EXEC",)]
+        with self.polled(1, **{"cluster-client-username": "unprobed"}) as (c,):
+            self.assertEqual(c("KEYS", "*"), [])  # the first connection to a node resets the user
+            for node in self.primaries():
+                node("ACL", "SETUSER", "unprobed", "-command")
+            c.ok("WATCH", KEY)
+            self.c.ok("KEYWAY", "FAMILY", *CHANGES[0])
+            self.c.ok("HSET", KEY, "data", 1)
+            self.assertIsNone(c.pipeline(transaction)[-1])
+            wait_until(lambda: c.pipeline([("WATCH", KEY), *transaction])[-1] == [b"PONG"], 30, "EXEC to succeed")
+
+    def test_a_change_does_not_pass_a_postponed_exec(self):
+        """Newer servers do not filter a postponed command again, so the change must wait for it."""
+        node = self.cluster.owner(harness.slot_of(KEY))
+        self.addCleanup(node, "CLIENT", "UNPAUSE")
+        with self.polled(1) as (c,):
+            c.ok("WATCH", KEY)
+            self.assertEqual(c.pipeline([("MULTI",), ("HSET", KEY, "data", "first")]), [b"OK", b"QUEUED"])
+            node("CLIENT", "PAUSE", 1500, "WRITE")
+            c.cmd("EXEC")
+            wait_until(lambda: int(node.info("clients")["blocked_clients"]), 30, "EXEC to be postponed")
+            self.c.ok("KEYWAY", "FAMILY", *CHANGES[0])
+            is_new = self.c.ok("HSETNX", KEY, "data", "second")
+            self.assertIn((c.read(), is_new), (([1], 0), (None, 1)))
+
     def test_listeners_follow_a_change_without_sending_anything(self):
         for node in self.cluster.nodes:
             node("CONFIG", "SET", "notify-keyspace-events", "Kh")
@@ -308,6 +337,24 @@ class OutdatedProxy(MovesTest):
                 self.assertEqual(c.pipeline([("MULTI",), ("HLEN", KEY), ("GET", other), ("EXEC",)])[-1], [1, None])
 
 
+class PausedReplica(MovesTest):
+    meta_directives = {**MovesTest.meta_directives, "busy-timeout": 5000}
+
+    def test_postponed_read_finds_its_moved_key(self):
+        """The change completes without the replica, which then applies it before it runs the read."""
+        self.c.ok("HSET", KEY, "data", 1)
+        (replica,) = self.cluster.replicas_of(self.cluster.owner(harness.slot_of(KEY)))
+        proxy = self.start_proxy({**self.directives, "workers": 1, "request-timeout": 60000, "read-from": "replica"})
+        reader = self.enterContext(proxy.client(timeout=60))
+        served = replica.calls("hget")
+        wait_until(lambda: reader("HGET", KEY, "data") and replica.calls("hget") > served, 30, "a read from the replica")
+        replica("CLIENT", "PAUSE", 15000, "ALL")  # not even CLIENT UNPAUSE can end it
+        self.assertEqual(self.c.pipeline([("HSET", KEY, "other", 1), ("WAIT", 1, 100)]), [1, 0])  # the stream is postponed first
+        reader.cmd("HGET", KEY, "data")
+        self.c.ok("KEYWAY", "FAMILY", *CHANGES[2])
+        self.assertEqual(reader.read(), b"1")
+
+
 class WithoutModule(unittest.TestCase):
     def test_nodes_need_no_tags(self):
         """The first listing is sent before the proxy knows that the module is missing."""
@@ -318,6 +365,17 @@ class WithoutModule(unittest.TestCase):
         with proxy.client() as c:
             self.assertEqual(c.pipeline([("KEYS", "*"), ("SET", "a", 1), ("KEYS", "*"), ("DBSIZE",)]), [[], b"OK", [b"a"], 1])
             self.assertEqual(c.pipeline([("WATCH", "a"), ("MULTI",), ("GET", "a"), ("EXEC",)])[-1], [b"1"])
+
+    def test_watch_works_on_nodes_that_cannot_list_commands(self):
+        cluster = harness.Cluster(2, module=False)
+        self.addCleanup(cluster.stop)
+        proxy = harness.Proxy(cluster, {"workers": 1, "cluster-client-username": "unprobed"})
+        self.addCleanup(proxy.stop)
+        with proxy.client() as c:
+            self.assertEqual(c("KEYS", "*"), [])  # the first connection to a node resets the user
+            for node in cluster.nodes:
+                node("ACL", "SETUSER", "unprobed", "-command")
+            self.assertEqual(c.pipeline([("WATCH", "a"), ("MULTI",), ("INCR", "a"), ("EXEC",)])[-1], [1])
 
 
 class ReusedNode(MovesTest):
