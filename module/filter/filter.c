@@ -330,7 +330,10 @@ static verdict watch_libraries(request *r) {
     return PASS;
 }
 
-/* CLUSTER MEET can follow a reset in the same iteration of the event loop. A reset inside MULTI runs at EXEC. */
+/*
+ * CLUSTER MEET can follow a reset in the same iteration of the event loop. A reset inside MULTI runs at EXEC. Redis 7.0
+ * does not tell whose EXEC that is, so every later one is suspect. A false alarm only costs a look at the node table.
+ */
 static verdict watch_resets(request *r) {
     if (r->kind == CLUSTER) kw_families_check_reset();
     bool resets = r->kind == CLUSTER && r->argc > 1 && kw_text_is(kw_text_of(r->argv[1]), "reset");

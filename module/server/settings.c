@@ -43,7 +43,7 @@ bool kw_setting_prevent_yield(bool on) {
     if (on && !kw_setting_get(name, saved).length) return false;
     rm_reply *reply = rm.Call(kw_context, "CONFIG", "ccc", "SET", name, on ? one_day_ms : saved);
     bool is_set = kw_call_succeeded(reply, "set 'busy-reply-threshold'");
-    if (!on) saved[0] = '\0';
+    if (!on || !is_set) saved[0] = '\0'; /* after a failure, the next call must not report success */
     return is_set;
 }
 
