@@ -138,10 +138,22 @@ static bool claim(struct kw_import_job *job, unsigned database) {
     return true;
 }
 
+/* Each connection is checked, because a load balancer can send it elsewhere than the previous one. */
+static redisContext *open_target(struct kw_import_job *job, unsigned database) {
+    if (kw_import_failed(job)) return NULL;
+    redisContext *link = open_database(job, job->options->target, &job->options->target_login, database);
+    enum kw_import_identity identity = link != NULL ? kw_import_identity_query(job, link) : KW_IMPORT_UNKNOWN_TARGET;
+    if (identity == KW_IMPORT_SAME_TARGET) return link;
+    redisFree(link);
+    job->is_unreachable = identity == KW_IMPORT_UNKNOWN_TARGET;
+    kw_import_fail(job, "Cannot open database %u on %s: it does not respond to INFO.", database, job->options->target);
+    return NULL;
+}
+
 /* Notes how the target knows the connection, so that the job can close it there after losing it. */
 static redisContext *open_writer(struct kw_import_job *job, unsigned database) {
     struct kw_import_writer *writer = &job->writers[database];
-    redisContext *link = open_database(job, job->options->target, &job->options->target_login, database);
+    redisContext *link = open_target(job, database);
     if (link == NULL) return NULL;
     redisReply *reply = kw_cli_link_command(link, "CLIENT INFO");
     const char *info = kw_redis_string(reply), *address = strstr(info, " addr=");
@@ -163,7 +175,7 @@ redisContext *kw_import_target_link(struct kw_import_job *job, unsigned database
 }
 
 redisContext *kw_import_control_link(struct kw_import_job *job) {
-    if (job->control == NULL) job->control = open_database(job, job->options->target, &job->options->target_login, 0);
+    if (job->control == NULL) job->control = open_target(job, 0);
     return job->control;
 }
 

@@ -48,8 +48,7 @@ static void check_primary(struct kw_import_job *job, const struct kw_node_info *
 }
 
 static void check_primaries(struct kw_import_job *job) {
-    const char *command = job->options->target_is_proxy ? "INFO shards" : "INFO default";
-    redisReply *reply = kw_import_keep(job, kw_import_ask_control(job, command));
+    redisReply *reply = kw_import_keep(job, kw_import_ask_control(job, kw_import_identity_command(job)));
     for (const char *at = kw_redis_string(reply), *next; at != NULL; at = next != NULL ? next + 1 : NULL) {
         struct kw_node_info target;
         next = strstr(at, "\n# Shard ");

@@ -296,6 +296,7 @@ static void close_job(struct kw_import_job *job) {
     for (unsigned i = 0; i < job->count; i++) kw_import_close(&job->sources[i]);
     kw_import_disconnect_target(job);
     kw_import_set_clear(&job->tracked);
+    kw_args_deinit(&job->target_ids);
     kw_free(job->sources);
     kw_free(job->owners);
     kw_topology_unref(job->topology);

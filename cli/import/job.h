@@ -286,6 +286,7 @@ struct kw_import_job {
     struct kw_import_writer writers[KW_DATABASES_MAX]; /* of `targets` */
     struct kw_import_reconnects reconnects;            /* to the target */
     char offline[KW_TOPO_ADDR_SIZE];                   /* the offline replica that was last reported, or "" */
+    struct kw_args target_ids; /* owned; the IDs that the target has last reported; see target_identity.c */
     struct kw_import_set tracked;
     size_t tracked_kept; /* how many of them were too large to drop when the set was last full */
     struct kw_import_pipeline pipeline;
@@ -305,6 +306,7 @@ struct kw_import_job {
     bool needs_rescan;       /* changes were missed or writes may be lost, so all phases must run again */
     bool complete;           /* the target and its replicas have every write that preceded the end of the last phase */
     bool in_doubt;           /* a write that got no reply from its node may still run, so no key may be copied */
+    bool is_unreachable;     /* a connection to the target could not be opened */
     bool switched;
     bool needs_mapping;         /* the sources' key families may have changed since `reload_mapping` last succeeded */
     bool found_locks;           /* the last cutover was postponed because of a cross-slot transaction */
@@ -550,6 +552,17 @@ bool kw_import_inspect_all(struct kw_import_job *job, enum kw_import_phase last)
 void kw_import_copy_changes(struct kw_import *import);
 /* Returns true if every write that was made before the last phase finished has been sent to the target. */
 bool kw_import_is_in_sync(struct kw_import *import);
+
+/* ---- The target's identity (target_identity.c) */
+
+enum kw_import_identity { KW_IMPORT_SAME_TARGET, KW_IMPORT_OTHER_TARGET, KW_IMPORT_UNKNOWN_TARGET };
+
+/* Returns the INFO command whose reply describes every primary of the target. */
+const char *kw_import_identity_command(const struct kw_import_job *job);
+/* Compares that reply with the previous ones. For another target, it replaces the job's error. */
+enum kw_import_identity kw_import_identity_check(struct kw_import_job *job, const char *info);
+/* Sends the command on a new connection, and does the same. */
+enum kw_import_identity kw_import_identity_query(struct kw_import_job *job, redisContext *link);
 
 /* ---- Lost connections and failovers (reconnect.c) */
 

@@ -17,6 +17,7 @@
 #include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 1000, POLL_MS = 50, WAIT_MS = 300000 };
+enum { INFO_TIMEOUT_MS = 3000 };                 /* a proxy waits a second for an unresponsive shard */
 enum { RECONNECTS_MAX = 10, STABLE_MS = 60000 }; /* a connection that lasts this long resets the count */
 enum { RESTART_WAIT_MS = 30000 };                /* for a replica to replace a primary that has restarted */
 
@@ -64,7 +65,7 @@ static void clear_error(struct kw_import_job *job) {
 /* ---- The target */
 
 static bool is_target_lost(const struct kw_import_job *job) {
-    bool is_lost = is_broken(job->control);
+    bool is_lost = job->is_unreachable || is_broken(job->control);
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++) is_lost |= is_broken(job->targets[i]);
     return is_lost;
 }
@@ -81,17 +82,22 @@ static bool close_writers(const struct kw_import_job *job, redisContext *link, c
     return true;
 }
 
-/* Returns true once the target serves commands, and has none left from the lost connections. */
+/* Returns true once the same target serves commands, and has none left from the lost connections. */
 static bool await_target(struct kw_import_job *job) {
     const struct kw_import_options *options = job->options;
     for (uint64_t begun_ms = kw_clock_ms(); may_wait(begun_ms); kw_process_pause_ms(POLL_MS)) {
         char error[KW_CLI_LINK_ERROR_SIZE];
         redisContext *link =
             kw_cli_link_open_at(&options->target_login, options->target, TIMEOUT_MS, error, sizeof(error));
-        bool is_back = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING") &&
-                       (!job->in_doubt || close_writers(job, link, error));
+        enum kw_import_identity identity = KW_IMPORT_UNKNOWN_TARGET;
+        if (link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING")) {
+            kw_cli_link_set_timeout(link, INFO_TIMEOUT_MS);
+            identity = kw_import_identity_query(job, link);
+            (void)snprintf(error, sizeof(error), "it does not respond to INFO");
+        }
+        bool is_back = identity == KW_IMPORT_SAME_TARGET && (!job->in_doubt || close_writers(job, link, error));
         redisFree(link);
-        if (is_back) return true;
+        if (is_back || identity == KW_IMPORT_OTHER_TARGET) return is_back;
         kw_import_show_status(job, "Waiting for %s to return (%s).", options->target, error);
         kw_import_watch_sources(job);
     }
@@ -104,7 +110,9 @@ static bool reconnect_target(struct kw_import_job *job) {
     if (!may_reconnect(&job->reconnects) || !await_target(job)) return false;
     job->in_doubt = job->in_doubt && job->options->target_is_proxy; /* only a proxy has passed them on */
     clear_error(job);
+    job->is_unreachable = false;
     kw_import_disconnect_target(job);
+    (void)kw_import_control_link(job);
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++) {
         if (job->claimed >> i & 1) (void)kw_import_target_link(job, i);
     }
@@ -191,6 +199,8 @@ static bool reconnect_source(struct kw_import *import) {
 }
 
 void kw_import_reconnect(struct kw_import_job *job) {
+    /* A change cannot be queued without the connection to its database, so it may have been dropped. */
+    if (job->is_unreachable) kw_import_start_again(job, "a connection to %s could not be opened", job->options->target);
     while (kw_import_failed(job) && is_target_lost(job)) {
         if (!reconnect_target(job)) return;
     }

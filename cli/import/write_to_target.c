@@ -226,8 +226,8 @@ static void start_again(struct kw_import_job *job) {
 /* Returns false if a primary does not respond. */
 static bool survey_target(struct kw_import_job *job, struct survey *survey) {
     const struct kw_import_options *options = job->options;
-    const redisReply *reply = kw_import_ask_control(job, options->target_is_proxy ? "INFO shards" : "INFO default");
-    bool known = true;
+    const redisReply *reply = kw_import_ask_control(job, kw_import_identity_command(job));
+    bool known = kw_import_identity_check(job, kw_redis_string(reply)) == KW_IMPORT_SAME_TARGET;
     *survey = (struct survey){.first = survey->first, .count = survey->count, .fewest = UINT_MAX};
     for (const char *at = kw_redis_string(reply), *next; at != NULL && known; at = next != NULL ? next + 1 : NULL) {
         next = strstr(at, "\n# Shard ");

@@ -405,15 +405,19 @@ static void merge_shard_reply(struct kw_worker *worker, struct info *info, struc
     kw_free(text);
 }
 
-/* Lists the replicas that the cluster knows, because a primary's own INFO omits those that are disconnected. */
+/*
+ * Lists the replicas that the cluster knows, because a primary's own INFO omits those that are disconnected. The node
+ * IDs let an import recognize the cluster, because they survive restarts.
+ */
 static void print_shard_heading(struct info *info, const char *address) {
     const struct kw_topology *topology = info->topology;
     kw_str_printf(&info->shard_text, "# Shard %s\r\n", address);
     for (unsigned i = 0; i < topology->node_count; i++) {
         const struct kw_topo_node *node = &topology->nodes[i];
-        if (node->primary || node->primary_index < 0) continue;
-        if (strcmp(topology->nodes[node->primary_index].addr, address) == 0)
-            kw_str_printf(&info->shard_text, "cluster_replica:%s\r\n", node->addr);
+        bool is_replica = !node->primary && node->primary_index >= 0;
+        if (strcmp(is_replica ? topology->nodes[node->primary_index].addr : node->addr, address) != 0) continue;
+        kw_str_printf(&info->shard_text, "cluster_node_id:%s\r\n", node->id);
+        if (is_replica) kw_str_printf(&info->shard_text, "cluster_replica:%s\r\n", node->addr);
     }
 }
 

@@ -1,5 +1,6 @@
 """One continuous run of keyway-cli import: its start, its verification, the operator's requests, and its effects on the source."""
 
+import contextlib
 import json
 import os
 import random
@@ -532,6 +533,76 @@ class LostConnections(ImportTest):
             self.run_cli(0, command="import verify")
             names = {library[1] for library in new("FUNCTION", "LIST") if not library[1].startswith(b"keyway")}
             self.assertEqual(names, {b"foreign", name.encode()})
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_import_stops_if_its_address_leads_to_another_cluster(self):
+        other = harness.Cluster(1)
+        self.addCleanup(other.stop)
+        other_proxy = self.start_proxy(nodes=other)
+        stranger = self.enterContext(other_proxy.client())
+        stranger.ok("MSET", "{a}shared", "theirs", "{a}own", "theirs")
+        self.send("SET {a}shared ours")
+        relay, options = self.relay()
+        follower = self.follow(*options)
+        with stalled(follower):
+            relay.port = other_proxy.port
+            self.client()("CLIENT", "KILL", "TYPE", "normal")
+            self.send("APPEND {a}shared !")
+        self.wait_output(follower, "no longer leads to")
+        self.finish(follower, 1)
+        self.assertEqual(stranger("MGET", "{a}shared", "{a}own"), [b"theirs"] * 2)
+
+    def test_export_stops_if_its_address_leads_to_another_server_with_keys(self):
+        stranger = self.enterContext(harness.Server().start())
+        stranger("SET", "own", "theirs")
+        self.client().ok("SET", "a", 1)
+        relay = DelayRelay(self.source.port, 0)
+        self.addCleanup(relay.listener.close)
+        export = self.follow(command="export", source="127.0.0.1:%d" % relay.listener.getsockname()[1])
+        relay.port = stranger.port
+        self.source("CLIENT", "KILL", "TYPE", "normal")
+        self.wait_output(export, "no longer leads to")
+        self.finish(export, 1)
+        self.assertEqual(stranger("KEYS", "*"), [b"own"])
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_import_waits_if_it_cannot_open_a_connection(self):
+        class Refusing(DelayRelay):
+            """Closes the next `refusals` connections that select a database."""
+
+            refusals = 0
+
+            def receive(self, source, chunks):
+                with contextlib.suppress(OSError):
+                    while data := source.recv(65536):
+                        if self.refusals and b"SELECT" in data:
+                            self.refusals -= 1
+                            source.shutdown(socket.SHUT_RDWR)
+                            break
+                        chunks.put((0, data))
+                chunks.put((0, b""))
+
+        relay = Refusing(self.proxy.port, 0)
+        self.addCleanup(relay.listener.close)
+        self.send("SET counter 0")
+        options = ("--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
+        follower = self.follow(*options)
+        causes = {
+            "a reconnect": lambda: self.client()("CLIENT", "KILL", "TYPE", "normal"),
+            "a new database": lambda: self.send("SELECT 1", "SET other 1"),
+            "a rescan": lambda: self.send("SWAPDB 0 1"),
+        }
+        for count, (cause, provoke) in enumerate(causes.items(), 1):
+            with stalled(follower):
+                relay.refusals = 2
+                provoke()
+                self.send("INCR counter")
+            self.wait_output(follower, "Reconnected to", count)
+            self.wait_equal()
+            self.assertEqual(relay.refusals, 0, cause)
+        self.switch(follower, "--skip-verify", *options)
 
     def test_export_survives_a_restart_of_its_target(self):
         self.client().ok("SET", "a", 1)
