@@ -793,7 +793,7 @@ static void cut_off_handover(void) {
 /* The pause postpones writes that have passed the filter, and may end after the lease. */
 static void pause_isolated_primary(void) {
     int nth = pick_primary();
-    if (!is_running(nth)) return;
+    if (!is_running(nth) || sim.nodes[nth].script != NO_SCRIPT) return; /* CLIENT PAUSE would fail with BUSY */
     sim_trace("* node %d is paused", nth);
     node_pause(nth, KW_RULE_LEASE_MS + sim_pick(3000), false);
     isolate_at_once(nth);
