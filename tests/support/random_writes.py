@@ -185,8 +185,11 @@ def _fields(reply):
 
 
 def _describe_stream(reply):
-    """Leaves out the times, the layout in memory, and the idempotency IDs, which expire. The digest covers the entries."""
-    ignored = ("radix-tree-keys", "radix-tree-nodes", "pids-tracked", "iids-tracked", "entries")
+    """
+    Leaves out the times, the layout in memory, and the idempotency IDs. Each server's timer expires those, and an ID that
+    is recorded again after that counts as added twice. The digest covers the entries.
+    """
+    ignored = ("radix-tree-keys", "radix-tree-nodes", "pids-tracked", "iids-tracked", "iids-added", "entries")
     stream = {name: value for name, value in _fields(reply).items() if name not in ignored}
     stream["groups"] = groups = [_fields(words) for words in stream["groups"]]
     for group in groups:
