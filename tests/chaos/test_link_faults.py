@@ -104,7 +104,9 @@ class Writer:
         for command, got, want in zip(commands, expected, self.plain.pipeline(repeated)):
             if comparable(got) != comparable(want):
                 keys = [word for word in map(to_bytes, command) if re.search(rb"w\d:", word)]
-                raise AssertionError("database %d: %.400r\n  Keyway: %.400r\n  plain:  %.400r\n%s" % (database, command, got, want, self.recent(keys)))
+                difference = "database %d: %.400r\n  Keyway: %.400r\n  plain:  %.400r" % (database, command, got, want)
+                pipeline = ["  %.250r -> %.100r" % pair for pair in zip(commands, replies)]
+                raise AssertionError("\n".join([difference, "The pipeline:", *pipeline, self.recent(keys)]))
         return replies[1:]
 
     def recent(self, endings):
