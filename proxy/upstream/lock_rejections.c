@@ -74,7 +74,7 @@ static bool lists_command(const char *text, size_t len, const char *name) {
 }
 
 static void set_module(struct kw_link *link, enum kw_module_state module) {
-    link->locks.module = link->node->module = link->worker->links.module = module;
+    link->locks.module = link->node->module = link->worker->links.module = (uint8_t)module;
     link->worker->links.has_missed_module |= module == KW_MODULE_ABSENT;
 }
 
