@@ -155,7 +155,7 @@ struct kw_authority *kw_failover_authority(const struct kw_failover *failover);
 /* Sends a command on the node's monitoring connection, as kw_authority_send() does. */
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                         int argc, const char **argv);
-/* The same for a command that changes nothing, as kw_node_query() does. */
+/* Sends a read-only command on the node's monitoring connection, as kw_node_query() does. */
 int kw_failover_read(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                      int argc, const char **argv);
 

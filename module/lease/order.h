@@ -19,7 +19,7 @@ bool kw_order_is_peer(const char *id);
 void kw_order_on_report(const kw_node_id *sender);
 /* Sends the term to the peers that have not reported, if the node is their primary. */
 void kw_order_announce(void);
-/* The same for all peers, because a stale claim may have turned them toward another node. */
+/* Sends the term to all peers again, because a stale claim may have made them follow another node. */
 void kw_order_repeat(void);
 /* Makes a replica connect to the primary of its order now. */
 void kw_order_follow(void);

@@ -602,7 +602,7 @@ static void kill_behind_stalled_replica(void) {
     sim_post(NONE, sim_pick(4000), on_kill, sim.primary[sim.nodes[nth].shard], 0, 0);
 }
 
-/* The same for all replicas of every shard. */
+/* Stalls all replicas of every shard, and then kills the primaries. */
 static void kill_behind_stalled_replicas(void) {
     sim.faults += sim.shards;
     for (int i = 0; i < (int)sim.nodes_count; i++) {

@@ -210,7 +210,7 @@ struct rm_command {
 
 /* Runs a call of a script or of the module, and stores its RESP reply in an empty string. */
 void server_call(int nth, int argc, const char **argv, struct kw_str *reply);
-/* The same for a client's command, in an iteration of the event loop. */
+/* Runs a client's command in its own iteration of the event loop, and stores its RESP reply in an empty string. */
 void server_serve(int nth, int argc, const char **argv, struct kw_str *reply);
 /* Runs a command that ends with NULL in the current iteration. Returns false if it fails. */
 bool server_accepts(int nth, bool is_client, const char **argv);
