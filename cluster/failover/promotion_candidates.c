@@ -19,6 +19,11 @@ static bool accepts_loss(const struct kw_failover_input *input, const struct kw_
            (kw_failover_allows_loss(input->max_loss_s, is_intact ? replica->behind_ms : -1) && !is_planned(input));
 }
 
+/* Returns true if the replica has neither copied a primary nor loaded any data. */
+static bool is_blank(const struct kw_node_info *replica) {
+    return !kw_witness_is_valid(replica) && replica->keys == 0 && llabs(replica->aof_offset) <= 1;
+}
+
 /* Compares the replica with a restarted primary whose append-only file lacked confirmed writes. */
 static enum lead find_lead_over_short_file(const struct kw_failover_input *input,
                                            const struct kw_failover_node *replica) {
@@ -48,7 +53,7 @@ enum lead kw_candidate_lead(const struct kw_failover_input *input, const struct 
     const struct kw_replication_position *recovered = &input->nodes[replica->primary_index].recovered;
     if (primary->loading) return LEAD_POSSIBLE;
     if (info->keys > 0 && primary->keys == 0) return LEAD_CERTAIN;
-    if (info->diverged) return find_lead_of_diverged(input, replica);
+    if (info->diverged && !is_blank(info)) return find_lead_of_diverged(input, replica);
     bool member = replica->sync == KW_SYNC_IN;
     enum lead lead = primary->aof_offset < 0 ? find_lead_over_short_file(input, replica) : LEAD_NONE;
     if (lead != LEAD_NONE) return lead;
@@ -109,8 +114,7 @@ const char *kw_candidate_check(const struct kw_failover_input *input, const stru
     if (info->syncing || info->loading) return "its replicas are still loading data";
     const struct kw_failover_node *primary = &input->nodes[node->primary_index];
     bool abandons_data = is_forced(input) && primary->health != KW_HEALTH_UP && !primary->restarted;
-    if (!kw_witness_is_valid(info) && info->keys == 0 && llabs(info->aof_offset) <= 1 && !abandons_data)
-        return "its replicas have never been in sync";
+    if (is_blank(info) && !abandons_data) return "its replicas have never been in sync";
     /* The replica of a full cache is always near its limit, on either side. */
     bool too_small = info->maxmemory && info->used_memory - info->maxmemory > info->maxmemory / 4;
     if (too_small && !info->never_evicts && !accepts_loss(input, node))

@@ -297,6 +297,7 @@ void kw_lease_on_loop(void) {
 }
 
 void kw_lease_on_cron(void) {
+    kw_lease_file_retry();
     kw_divergence_tick();
     if (kw_lease_file->is_diverged) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
     kw_aof_invalidate();

@@ -33,6 +33,7 @@ static uint64_t checksum(void) {
 
 /* The file is opened each time, because a descriptor would keep writing to a file that has been deleted or replaced. */
 static bool write_file(bool durably) {
+    durably |= write_failed; /* the write that failed may have been a durable one */
     saved.version = FILE_VERSION;
     saved.checksum = checksum();
     int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
@@ -103,10 +104,14 @@ void kw_lease_file_save_order(const kw_order *order) {
 }
 
 void kw_lease_file_save_aof(kw_aof_record record) {
-    bool durably = record.is_outdated && (!saved.aof.is_outdated || write_failed);
-    if (memcmp(&saved.aof, &record, sizeof record) == 0 && !write_failed) return;
+    bool durably = record.is_outdated && !saved.aof.is_outdated;
+    if (memcmp(&saved.aof, &record, sizeof record) == 0) return;
     saved.aof = record;
     if (has_file) (void)write_file(durably);
+}
+
+void kw_lease_file_retry(void) {
+    if (kw_lease_file_is_unsaved()) (void)write_file(false);
 }
 
 bool kw_lease_file_is_unsaved(void) {

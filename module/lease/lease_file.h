@@ -39,8 +39,10 @@ bool kw_lease_file_enable(uint64_t epoch);
 bool kw_lease_file_disable(void);
 /* Stores the order. A power failure can bring back an earlier one, but not from before this node's promotion. */
 void kw_lease_file_save_order(const kw_order *order);
-/* Stores the record for the next process. A failed write is repeated with the next call. */
+/* Stores the record for the next process. */
 void kw_lease_file_save_aof(kw_aof_record record);
+/* Repeats the last write if it has failed. Call it periodically. */
+void kw_lease_file_retry(void);
 /* Returns true if the file is out of date, because its last update has failed. */
 bool kw_lease_file_is_unsaved(void);
 /* Stores whether the replica has diverged. Without a lease file, a restart forgets that. */

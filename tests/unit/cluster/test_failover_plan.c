@@ -1222,6 +1222,39 @@ static void test_boot_behind_a_diverged_member(void **state KW_UNUSED) {
         assert_false(run_pair(seed, boot_behind_diverged_member));
 }
 
+static void boot_behind_empty_diverged_member(int primary, int replica) {
+    if (!node_reject_write(replica)) sim_fail("the replica has no link");
+    node_kill(primary);
+    node_kill(replica);
+    node_restart(replica, false);
+    sim_run(500);
+    boot(primary);
+    sim_run(SCENARIO_MS / 2);
+    if (!node_serves(primary)) sim_fail("a primary waits for a replica that has no data");
+}
+
+static void test_empty_diverged_member_blocks_nothing(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 12; seed++)
+        assert_false(run_pair(seed, boot_behind_empty_diverged_member));
+}
+
+static void restart_with_full_disk(int primary, int replica) {
+    node_kill(replica);
+    on_stop_service(0, 0, 2 * JOIN_MS); /* so that the new process drops its slots, which writes the file */
+    node_kill(primary);
+    sim.nodes[primary].disk_is_full = true;
+    node_restart(primary, true);
+    sim_run(3 * JOIN_MS);
+    sim.nodes[primary].disk_is_full = false;
+    node_restart(replica, true);
+    sim_run(JOIN_MS);
+    if (!node_serves(primary)) sim_fail("a primary has not noticed that its disk has room again");
+}
+
+static void test_restarted_primary_recovers_from_a_full_disk(void **state KW_UNUSED) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 12; seed++) assert_false(run_pair(seed, restart_with_full_disk));
+}
+
 /* Without its first order, a node would count as unmanaged. Without that of its promotion, it would have stepped down.
  */
 static void test_orders_survive_a_boot(void **state KW_UNUSED) {
@@ -1532,6 +1565,8 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_fence_stops_a_partial_claim),
         cmocka_unit_test(test_postponed_writes_need_a_lease),
         cmocka_unit_test(test_boot_behind_a_diverged_member),
+        cmocka_unit_test(test_empty_diverged_member_blocks_nothing),
+        cmocka_unit_test(test_restarted_primary_recovers_from_a_full_disk),
         cmocka_unit_test(test_orders_survive_a_boot),
         cmocka_unit_test(test_info_from_before_a_role_change_is_ignored),
         cmocka_unit_test(test_tie_with_a_dead_primary_is_broken),
