@@ -125,6 +125,11 @@ static void apply(const effects *e) {
     if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, KW_ARRAY_LEN(e->rejected_slots));
     if (e->reserves) kw_reservation_set(e->reserved_slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
     if (e->sets_slot) kw_channels_on_setslot(e->set_slot, (kw_text){e->action, strlen(e->action)});
+    /*
+     * The server's redirects are not numbered. It may have sent ASK for one command of a pipeline, and would run the
+     * next one on the same key after SETSLOT STABLE. Counting the change as a rejection stops that next command too.
+     */
+    if (e->sets_slot && !kw_server_is_replica()) kw_rejection_count(e->set_slot);
     if (e->runs_queued_function) may_have_queued_function = false;
 }
 
@@ -349,7 +354,7 @@ static int message_slot(const request *r) {
     if (r->kind != WHOLE_SLOT || r->argc < 4 || !kw_channels_may_hold()) return KW_NO_SLOT;
     kw_text name = kw_text_of(r->argv[0]), key = kw_text_of(r->argv[3]), rest = key;
     bool is_script = kw_text_is(name, "evalsha") || kw_text_is(name, "eval") || kw_text_is(name, "fcall");
-    /* The proxies do not keep a numbered database's commands in order across rejections. */
+    /* The slot of a script in a numbered database is that of the database, and is unrelated to its channels. */
     bool is_exempt = !is_script || kw_text_is(kw_text_of(r->argv[2]), "0") || kw_text_skip(&rest, "{db");
     return is_exempt ? KW_NO_SLOT : kw_text_slot(key);
 }

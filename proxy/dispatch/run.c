@@ -10,6 +10,7 @@
 #include "base/resp/command_writer.h"
 #include "base/server_dialect.h"
 #include "cluster/catalog/node_user_permissions.h"
+#include "cluster/keyspace/key_name_positions.h"
 #include "cluster/slot.h"
 #include "lua/client_scripts/script.h"
 #include "lua/registry/calls.h"
@@ -118,7 +119,11 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) prepare_script_call(call, req);
     if (KW_UNLIKELY(session->pipeline.ns)) {
         kw_names_mark(req, session->pipeline.ns);
-        if (frame->original_cmd) req->cmd = frame->original_cmd;
+        if (frame->original_cmd) {
+            req->cmd = frame->original_cmd;
+            /* A migrating slot rejects a listing such as KEYS, but would run a later write that changes its result. */
+            if (kw_name_rule(req->cmd) == KW_NAMES_DATABASE && req->slot >= 0) req->flags |= KW_REQF_MULTIKEY;
+        }
     }
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->flags |= KW_REQF_RUN;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {

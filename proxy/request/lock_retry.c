@@ -38,7 +38,14 @@ static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 KW_INLINE bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req) {
     if (link->locks.module == KW_MODULE_ABSENT) return false;
-    return !req->ns || !kw_namespace_is_single_slot(kw_namespace_get(req->ns)) || req->flags & KW_REQF_PUBLISH;
+    if (!req->ns || !kw_namespace_is_single_slot(kw_namespace_get(req->ns)) || req->flags & KW_REQF_PUBLISH)
+        return true;
+    /*
+     * A database in one slot rarely has locks, but MOVE, COPY to another database and migrations do take them. The node
+     * then rejects a script in that slot, and would run the next command on the script's key. A read that only other
+     * reads have overtaken can still be retried, so a pipeline without writes does not pay for the tags.
+     */
+    return req->pipeline->writes > 0; /* including this request */
 }
 
 bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *req) {
@@ -197,7 +204,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     if (kw_link_is_replica(link)) {
         req->attempts = 1; /* goes to the primary, because the replica may lag behind a key family move */
     } else if (req->slot >= 0 && !kw_locked_is_possible(link, req)) {
-        kw_slots_open(worker, (unsigned)req->slot); /* only a slot migration locks the keys of a numbered database */
+        kw_slots_open(worker, (unsigned)req->slot); /* these reads have no tags, so send them one at a time */
     }
     req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
     if (kw_watch_is_exec(req)) {

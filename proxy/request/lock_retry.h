@@ -12,7 +12,7 @@
 
 #define KW_STILL_MIGRATING "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The command did not run."
 
-/* Returns true if a lock could make the request overtake another one on this connection. */
+/* Returns true if this active request needs protection from a lock that would reorder its pipeline. */
 bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req);
 
 /* Returns true if a follower can be sent now. Otherwise it must wait for the requests before it. */

@@ -145,10 +145,18 @@ static size_t count_keys(const struct key_set *set) {
     return set->keys.len / sizeof(struct kw_arg);
 }
 
+/* Returns true for a database script, such as that of KEYS or SORT BY. A mere wrapper declares all of its keys. */
+static bool spans_database(const struct kw_arg *argv, size_t argc) {
+    size_t start = kw_db_script_args_start(argv, argc);
+    if (start == 0) return false;
+    const struct kw_command *original = kw_command_resolve(argv + start, argc - start);
+    return !original || !(original->traits & KW_TRAIT_SCRIPT_WRAP);
+}
+
 /* Returns false if the command can reach keys without naming them. A script counts with the keys that it declares. */
 static bool add_keys(struct key_set *set, const struct kw_arg *argv, size_t argc) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    if (!cmd || kw_db_script_args_start(argv, argc)) return false;
+    if (!cmd || spans_database(argv, argc)) return false;
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
     int count = kw_command_keys(cmd, argv, argc, &keys);

@@ -5,6 +5,7 @@ error.
 """
 
 import contextlib
+import threading
 import time
 
 import pytest
@@ -193,6 +194,7 @@ class UnnoticedMigration(harness.ProxyTest):
             "transaction": [("MULTI",), ("INCR", "{half}kept"), ("PING",), ("EXEC",)],
             "transaction with a script": [("MULTI",), ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "{half}kept"), ("EXEC",)],
             "many arguments": [("BITFIELD", "{half}kept", *("INCRBY", "u8", 0, 1) * 20)],
+            "copy to another database": [("COPY", "{half}kept", "copy", "DB", 5)],
             "large value": [("SET", "{half}kept", b"v" * 40000)],
         }
         for database in self.TAGS:
@@ -202,19 +204,66 @@ class UnnoticedMigration(harness.ProxyTest):
                     self.assertEqual((replies[0], c("SCARD", "{half}new")), (1, 1), (database, kind))
                     self.assertNoErrors(replies)
 
+    def test_wrapped_command_overtakes_only_on_its_own_keys(self):
+        if self.cluster.nodes[0]("COMMAND", "INFO", "MSETEX") == [None]:
+            self.skipTest("the server lacks MSETEX")
+        for database in self.TAGS:
+            with self.migrating(database) as c:
+                self.assertEqual(c.pipeline([("SADD", "{half}new", "member"), ("MSETEX", 1, "{half}kept", 2)]), [1, 1])
+
     def test_long_command_follows_ask_after_a_later_one_has_run(self):
         with self.migrating() as c:
             self.assertEqual(c.pipeline([("SADD", "{half}new", *range(100)), ("INCR", "{half}kept")]), [100, 2])
 
-    def test_command_fails_clearly_after_a_later_one_has_run_on_its_key(self):
-        """The migration is canceled between the two commands, so the source rejects only the first."""
+    def test_write_does_not_overtake_a_listing_of_its_database(self):
+        """A listing waits for the entire migration, although the source could run the write."""
+        for listing, expected in ((("KEYS", "*"), [b"{half}kept"]), (("SCAN", 0), [b"0", [b"{half}kept"]]), (("DBSIZE",), 1)):
+            with self.migrating(3) as c:
+                asks = self.move.src.error_count("ASK")
+                c.send(harness.encode(*listing) + harness.encode("DEL", "{half}kept"))
+                harness.wait_until(lambda asks=asks: self.move.src.error_count("ASK") > asks, 10, "the ASK")
+                self.move.src("CLUSTER", "SETSLOT", self.move.slot, "STABLE")
+                replies = c.read_n(2)
+                self.move.begin()
+            self.assertEqual(replies, [expected, 1], listing)
+
+    def test_write_does_not_overtake_a_script_that_a_batch_has_rejected(self):
+        """The lock of a batch rejects every script in its slot, but other commands only if they use a key of the batch."""
+        script, write = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "{half}kept"), ("INCR", "{half}kept")
+        lock = "redis.call('KW.ENTER') redis.call('KW.CREATE', ARGV[1]) redis.call('HSET', ARGV[1], ARGV[2], '?')"
+        unlock = "redis.call('KW.ENTER') redis.call('DEL', ARGV[1])"
+        followers = [([write], 3), ([("GET", "{half}kept")], b"2"), ([("MULTI",), write, ("EXEC",)], [3])]
+        for database, tag in self.TAGS.items():
+            batch = harness.lock_hash(tag).replace(b"locks", b"batch")
+            for later, expected in followers:
+                with self.migrating(database) as c:
+                    source = self.move.src
+                    source("EVAL", lock, 0, batch, tag + "other")
+                    errors = lambda source=source: int(source.info("stats")["total_error_replies"])
+                    before = errors()
+                    c.send(b"".join(harness.encode(*command) for command in (script, *later)))
+                    harness.wait_until(lambda errors=errors, before=before: errors() > before, 10, "the rejection")
+                    source("EVAL", unlock, 0, batch)
+                    replies = c.read_n(1 + len(later))
+                self.assertEqual((replies[0], replies[-1]), (2, expected), (database, later))
+
+    def test_order_holds_if_the_migration_is_canceled_between_two_writes(self):
+        self.assertEqual(self.cancel_between_writes(module=True), [b"OK", b"OK"])
+
+    def test_without_the_module_an_overtaken_command_fails_clearly(self):
+        for reply in self.cancel_between_writes(module=False):
+            self.assertRegex(reply.text, "^TRYAGAIN .* a later command .* The command did not run")
+
+    def cancel_between_writes(self, module):
+        """The source redirects only the first of two writes to a key. Returns its reply for each kind of second write."""
 
         class Canceling(DelayRelay):
             def send(self, target, chunks):
                 with contextlib.suppress(OSError):
                     for _, data in iter(chunks.get, (0, b"")):
-                        end = data.find(b"first\r\n")
+                        end = data.find(b"first\r\n") if is_armed.is_set() else -1
                         if end >= 0:
+                            is_armed.clear()
                             end += len(b"first\r\n")
                             source("CLUSTER", "SETSLOT", slot, "MIGRATING", other.id)
                             asks = source.error_count("ASK")
@@ -223,7 +272,8 @@ class UnnoticedMigration(harness.ProxyTest):
                             source("CLUSTER", "SETSLOT", slot, "STABLE")
                         target.sendall(data[max(end, 0) :])
 
-        cluster = harness.Cluster(2)
+        is_armed, first_replies = threading.Event(), []
+        cluster = harness.Cluster(2, module=module)
         self.addCleanup(cluster.stop)
         slot = harness.slot_of(self.TAGS[3])
         source = cluster.owner(slot)
@@ -238,9 +288,11 @@ class UnnoticedMigration(harness.ProxyTest):
             proxy = self.start_proxy(self.DIRECTIVES, nodes=cluster)
             with proxy.client() as c:
                 self.assertNoErrors(c.pipeline([("SELECT", 3), ("DEL", "{half}new")]))
-                replies = c.pipeline([("SET", "{half}new", "first"), *later])
-                self.assertRegex(replies[0].text, "^TRYAGAIN .* a later command .* The command did not run")
+                is_armed.set()
+                first_replies.append(c.pipeline([("SET", "{half}new", "first"), *later])[0])
+                self.assertFalse(is_armed.is_set(), "the write has bypassed the relay")
                 self.assertEqual(c("GET", "{half}new"), b"second")
+        return first_replies
 
     def test_no_request_gets_a_redirect_at_its_deadline(self):
         """The target does not import the slot, so the two nodes redirect to each other."""

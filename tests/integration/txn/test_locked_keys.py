@@ -147,6 +147,14 @@ class Retries(LockTest):
         self.await_retries()
         self.assertEqual(self.c.pipeline([("INCR", self.b)] * 50), list(range(1, 51)))
 
+    def test_a_pipeline_keeps_its_order_in_a_numbered_database(self):
+        """Another client's MOVE takes such a lock. It rejects the script, although that uses a different key."""
+        self.node = self.cluster.owner(slot_of("{db3q}"))
+        self.assertNoErrors(self.c.pipeline([("SELECT", 3), ("SET", "count", 0)]))
+        script = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "count")
+        replies = self.through_lock("{db3q}moving", script, ("GET", "count"), ("MULTI",), ("INCR", "count"), ("EXEC",))
+        self.assertEqual(replies, [1, b"1", b"OK", b"QUEUED", [2]])
+
     def test_a_pipeline_keeps_its_order(self):
         a, b = self.a, self.b
         for later, reply in (
