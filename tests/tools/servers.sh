@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 #
-# Locates the tested releases of Redis and Valkey, and those of ansible-lint and Go that are newer than Debian's. Sourced by
+# Locates the tested releases of Redis and Valkey, and those of ansible-lint, arq and Go that Debian lacks. Sourced by
 # ./dev and the tests.
 
 servers_root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -21,6 +21,10 @@ server_has_version() {
     local banner
     if [[ $2 == go-* ]]; then
         [[ $("$1" version 2>/dev/null) == "go version go${2#*-}."* ]]
+        return
+    fi
+    if [[ $2 == arq-* ]]; then
+        [[ $("$1" --version 2>/dev/null) == "arq, version ${2#*-}."* ]]
         return
     fi
     [ -f "$1" ] && banner=$(NO_COLOR=1 PATH=${1%/*}:$PATH "$1" --version 2>/dev/null) &&
@@ -63,12 +67,13 @@ server_from_debian() (
     return 2
 )
 
-# server_path NAME: prints the absolute path of a tested release, ansible-lint-26.3 or go-1.26, and installs it if needed.
+# server_path NAME: prints the absolute path of a tested release, ansible-lint-26.3, arq-0.26 or go-1.26. Installs it if needed.
 # Returns 1 if the program is unavailable, and 2 if it is misconfigured or the installation fails.
 server_path() {
     local name=$1 variable program version package='' source=conda-forge row
     case $name in
         ansible-lint-26.3) variable=KEYWAY_ANSIBLE_LINT program=ansible-lint version=26.3.0 ;;
+        arq-0.26) variable=KEYWAY_TEST_ARQ program=arq version=0.26.1 ;;
         go-1.26) variable=KEYWAY_TEST_GO program=go version=1.26.3 package=go-nocgo ;;
         *)
             variable=KEYWAY_${name//[-.]/_} variable=${variable^^} program=${name%-*}-server
