@@ -10,47 +10,71 @@ import pathlib
 import signal
 import subprocess
 import sys
+import textwrap
 import time
 
+import events_pairs
 import events_sides
 import harness
 from events_host import Unavailable
 from events_list import EVENTS
 
-DESCRIPTION = """Run ordinary events on Keyway and on plain Redis Cluster, and print a Markdown table. Exits with 1 if Keyway has
-more errors, or needs an operator where Redis Cluster does not. Some events need root. To use a build that you already have, set
-KEYWAY_BIN_DIR. To keep the logs, set KEYWAY_KEEP=1."""
+DESCRIPTION = """Run ordinary events and pairs of faults on Keyway and on plain Redis Cluster, and print a Markdown table. Exits with 1
+if Keyway has more errors, breaks its guarantee, or needs an operator where Redis Cluster does not. Some events need root.
+To use a build that you already have, set KEYWAY_BIN_DIR. To keep the logs, set KEYWAY_KEEP=1."""
 PAGE = pathlib.Path(harness.REPO, "docs", "reference", "benchmark-results.md")
 BEGIN, END = "<!-- Written by ./dev bench events --write-docs -->\n", "<!-- End of the events -->\n"
 COLUMNS = ("Event", "Longest stall, s", "Errors", "Lost writes", "Needs an operator", "Failovers", "Full syncs", "Cross-slot: stall, errors, lost")
 
+# The only reasons for which a shard may stay down where Redis Cluster serves (docs/concepts/consistency.md). Each
+# function counts the evidence in the result of a forced failover to the only surviving copy.
+GUARANTEES = {
+    "no write that is two seconds older than the fault is lost": lambda result: result["lost_old"] + result["cross_slot"]["lost_old"],
+    "no transaction is torn": lambda result: result["cross_slot"]["torn"],
+}
+
+
+def find(name):
+    return EVENTS.get(name) or events_pairs.find(name)
+
 
 def parse(args):
     epilog = "events:\n" + "\n".join("  %-24s %s" % (name, title(name, 2)) for name in EVENTS)
+    epilog += "\n\npairs:\n  ROLE-FAULT+SECONDS+ROLE-FAULT[+MIGRATION], such as primary-restart+1.2+replica-lost-host"
+    for part, choices in (("ROLE", events_pairs.ROLES), ("FAULT", events_pairs.FAULTS), ("MIGRATION", events_pairs.MIGRATIONS)):
+        epilog += "\n  %-24s %s" % (part, ", ".join(choices))
     parser = argparse.ArgumentParser("./dev bench events", description=DESCRIPTION, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("events", nargs="*", metavar="EVENT", help="Run only these events")
+    parser.add_argument("events", nargs="*", metavar="EVENT", help="Run only these events or pairs")
+    parser.add_argument("--pairs", type=int, default=40, help="Generate this many pairs (default: %(default)s)")
+    parser.add_argument("--seed", type=int, default=1, help="Generate the pairs from this seed (default: %(default)s)")
+    parser.add_argument("--only-pairs", action="store_true", help="Run only the generated pairs")
+    parser.add_argument("--only-keyway", action="store_true", help="Skip Redis Cluster, assume that it needs no operator, and do not compare errors")
+    parser.add_argument("--list", action="store_true", help="Print the names instead of running them")
     parser.add_argument("--gigabytes", type=float, default=2, help="Fork and copy this many GB, and scale the other large events (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=4, help="Run this many clusters at a time, unless an event is CPU-bound (default: %(default)s)")
     parser.add_argument("--write-docs", action="store_true", help="Also write the table into docs/reference/benchmark-results.md")
     parser.add_argument("--side", choices=events_sides.SIDES, help=argparse.SUPPRESS)
     options = parser.parse_args(args)
-    for name in set(options.events) - set(EVENTS):
-        parser.error("Unknown event '%s'. Choose from: %s" % (name, ", ".join(EVENTS)))
-    if options.write_docs and options.events:
-        parser.error("--write-docs requires a run of all events.")
+    for name in options.events:
+        if not find(name):
+            parser.error("Unknown event or impossible pair '%s'. Pass --help for the choices." % name)
+    if options.write_docs and (options.events or options.only_pairs or options.only_keyway):
+        parser.error("--write-docs requires a run of all events on both sides.")
+    if not 0 <= options.pairs <= 1000:
+        parser.error("--pairs must be between 0 and 1000.")
     if options.jobs < 1 or options.gigabytes <= 0:
         parser.error("--jobs and --gigabytes must be positive.")
     return options
 
 
 def title(name, gigabytes):
-    return EVENTS[name].title.format(gigabytes=gigabytes, members=3 * gigabytes, burst=8 * int(32 * gigabytes))
+    return find(name).title.format(gigabytes=gigabytes, members=3 * gigabytes, burst=8 * int(32 * gigabytes))
 
 
 def run_side(event, side_name, gigabytes):
     operator = None
     try:
-        side = events_sides.SIDES[side_name](gigabytes, event.disk)
+        side = events_sides.SIDES[side_name](gigabytes if event.alone else 0, event.disk)
         event.run(side)
         side.settle()
     except events_sides.NeedsOperator as e:
@@ -75,9 +99,9 @@ def run_all(names, options):
                 results[name][side] = json.loads(output) if child.returncode == 0 else None
                 print("%s on %s (%d s): %s" % (name, side, time.monotonic() - began, output or "failed to run"), file=sys.stderr)
 
-    for name in sorted(names, key=lambda name: EVENTS[name].alone):
-        for side in ["keyway"] if EVENTS[name].keyway_only else events_sides.SIDES:
-            wait_for_fewer_than(1 if EVENTS[name].alone else options.jobs)
+    for name in sorted(names, key=lambda name: find(name).alone):
+        for side in ["keyway"] if options.only_keyway or find(name).keyway_only else events_sides.SIDES:
+            wait_for_fewer_than(1 if find(name).alone else options.jobs)
             argv = [sys.executable, os.path.join(os.path.dirname(__file__), "run"), "events", name, "--side", side, "--gigabytes", str(options.gigabytes)]
             running[harness.spawn(argv, subprocess.PIPE, None)] = name, side, time.monotonic()
     wait_for_fewer_than(1)
@@ -92,6 +116,20 @@ def error_count(result):
     return sum(result["errors"].values())
 
 
+def is_audited(result):
+    return result["lost"] is not None and result["cross_slot"]["lost"] is not None
+
+
+def broken_guarantees(result):
+    """Returns the guarantees that Keyway's data does not meet, with the evidence."""
+    counts = {text: count(result) for text, count in GUARANTEES.items()} if is_audited(result) else {}
+    return ", and that ".join("%s (%d affected)" % (text, count) for text, count in counts.items() if count)
+
+
+def must_stay_down(name, result):
+    return find(name).may_stay_down and result["forced"] and bool(broken_guarantees(result))
+
+
 def violation(name, sides):
     """Returns how an event breaks the rule, or None."""
     if None in sides.values():
@@ -99,9 +137,17 @@ def violation(name, sides):
     if skip_reason(sides):
         return None
     keyway, redis = sides["keyway"], sides.get("redis", {"errors": {}, "operator": None})
-    if keyway["operator"] and not redis["operator"]:
+    event = find(name)
+    if keyway["operator"] and not redis["operator"] and not must_stay_down(name, keyway):
         return "only Keyway needs an operator (%s)" % keyway["operator"]
-    if error_count(keyway) > error_count(redis) + EVENTS[name].margin:
+    if not keyway["operator"] and not is_audited(keyway):
+        return "Keyway's keys cannot be read"
+    if not keyway["forced"] and broken_guarantees(keyway):
+        return "Keyway breaks the guarantee that %s" % broken_guarantees(keyway)
+    if event.planned and (errors := error_count(keyway) + error_count(keyway["cross_slot"])):
+        return "Keyway has errors in a planned event (%d)" % errors
+    compares_errors = event.compares_errors and ("redis" in sides or event.keyway_only)
+    if compares_errors and error_count(keyway) > error_count(redis) + event.margin:
         return "Keyway has more errors (%d, compared with %d)" % (error_count(keyway), error_count(redis))
     return None
 
@@ -129,8 +175,10 @@ def render(results, gigabytes):
             notes.append("- `%s` **breaks the rule:** %s." % (name, broken))
         elif skipped:
             notes.append("- `%s` was skipped: %s." % (name, skipped))
-        elif EVENTS[name].margin:
-            notes.append("- `%s` may have up to %d more errors on Keyway. %s" % (name, EVENTS[name].margin, EVENTS[name].why))
+        elif must_stay_down(name, sides["keyway"]):
+            notes.append("- `%s` must stay down. A forced failover broke the guarantee that %s." % (name, broken_guarantees(sides["keyway"])))
+        elif find(name).margin:
+            notes.append("- `%s` may have up to %d more errors on Keyway. %s" % (name, find(name).margin, find(name).why))
     heading = "Each cell shows Keyway / Redis Cluster, with %s on %d CPUs." % (harness.server_release(), os.cpu_count())
     return "\n\n".join(filter(None, [heading, "\n".join("| %s |" % " | ".join(row) for row in rows), "\n".join(notes)])) + "\n"
 
@@ -143,10 +191,16 @@ def write_docs(table):
 def main(args):
     options = parse(args)
     if options.side:
-        return print(json.dumps(run_side(EVENTS[options.events[0]], options.side, options.gigabytes)))
-    results = run_all([name for name in EVENTS if name in (options.events or EVENTS)], options)
+        return print(json.dumps(run_side(find(options.events[0]), options.side, options.gigabytes)))
+    names = options.events or [*([] if options.only_pairs else EVENTS), *events_pairs.generate(options.seed, options.pairs)]
+    if options.list:
+        return print("\n".join(names))
+    results = run_all(names, options)
     table = render(results, options.gigabytes)
     print(table, end="", flush=True)
+    for name, sides in results.items():
+        if status := (sides["keyway"] or {}).get("status"):
+            print("\n`keyway-cli status` after `%s`:\n\n%s" % (name, textwrap.indent(status.rstrip(), "    ")), flush=True)
     if options.write_docs:
         write_docs(table)
     broken = [name for name, sides in results.items() if violation(name, sides)]

@@ -7,6 +7,7 @@ import collections
 import contextlib
 import errno
 import os
+import signal
 import time
 
 import events_host
@@ -19,7 +20,11 @@ MB = 1 << 20
 
 # `alone`: uses much CPU time, so nothing else runs at the same time. `keyway_only`: Redis Cluster has no such process.
 # `margin`: the number of additional errors that Keyway may have, for the reason in `why`.
-Event = collections.namedtuple("Event", "title run alone disk keyway_only margin why", defaults=(False, None, False, 0, ""))
+# `planned`: Keyway must have no error at all, even for cross-slot requests.
+# `compares_errors`: False if chance decides how many requests are in flight during a fault.
+# `may_stay_down`: the surviving copy may be out of date, so events.GUARANTEES can require an operator.
+DEFAULTS = dict(alone=False, disk=None, keyway_only=False, margin=0, why="", planned=False, compares_errors=True, may_stay_down=False)
+Event = collections.namedtuple("Event", ["title", "run", *DEFAULTS], defaults=DEFAULTS.values())
 EVENTS = {}
 
 
@@ -256,26 +261,20 @@ def lost_replica(side):
     time.sleep(4)
 
 
-def drop_packets(side, seconds):
-    side.connect(side.primary, False)
-    time.sleep(seconds)
-    side.connect(side.primary, True)
-
-
 @event()
 def packet_loss(side):
     """A primary's network drops all packets for 0.5 s"""
-    drop_packets(side, 0.5)
+    side.drop_packets(side.primary, 0.5)
 
 
 @event(margin=events_load.WRITERS,
        why="Keyway cannot tell this from a lost host, so it fails over. The outcome of the writes in flight is then unknown.")  # fmt: skip
 def partition(side):
     """A primary's network drops all packets for 5 s"""
-    drop_packets(side, 5)
+    side.drop_packets(side.primary, 5)
 
 
-@event()
+@event(planned=True)
 def planned_failover(side):
     """A planned failover"""
     side.plan_failover()
@@ -349,3 +348,91 @@ def two_crashes(side):
     side.primary.spawn()
     side.wait_recovered()
     side.crash(side.cluster.primary_of(0))
+
+
+@event(compares_errors=False)
+def restart_after_expiry(side):
+    """Both nodes of a shard shut down cleanly, and start after all keys have expired"""
+    with side.without_load():
+        for stream in side.streams + side.cross_slot:
+            stream.acknowledged.clear()
+            for key in stream.keys:
+                stream.request(("EXPIRE", key, 5))
+        side.kill(side.replica, signal.SIGTERM)
+        time.sleep(2.5)
+        side.kill(side.primary, signal.SIGTERM)
+        time.sleep(3)
+        side.primary.start()
+        side.replica.start()
+
+
+@event(compares_errors=False)
+def migration_elsewhere(side):
+    """A replica stalls for 2 s and its primary crashes, while two other shards migrate slots"""
+    side.begin_migration(1, 2)
+    with side.stopped(side.replica):
+        time.sleep(2)
+        side.kill(side.primary)
+
+
+@event()
+def crash_during_rewrite(side):
+    """A primary crashes while its replica rewrites its append-only file after a full sync"""
+    side.replica.config["rdb-key-save-delay"] = 5 * 10**6
+    side.restart(side.replica)
+    side.wait(lambda: side.replica.info("replication")["master_link_status"] == "up", "the full sync")
+    time.sleep(1)
+    if side.replica.info("persistence")["aof_rewrite_in_progress"] == "0":
+        raise Unavailable("this server did not rewrite its append-only file")
+    side.crash(side.primary)
+
+
+@event(compares_errors=False, may_stay_down=True)
+def restart_then_lost_peer(side):
+    """A primary restarts, and the other host is lost 1 s later"""
+    side.restart(side.primary)
+    time.sleep(1)
+    side.lose_host(side.replica)
+
+
+@event(compares_errors=False, may_stay_down=True)
+def partition_then_lost_peer(side):
+    """A primary's network drops for 3 s, and the other host is lost 1 s later"""
+    side.drop_packets(side.primary, 3)
+    time.sleep(1)
+    side.lose_host(side.replica)
+
+
+@event(compares_errors=False, may_stay_down=True)
+def lag_then_lost_host(side):
+    """A replica's network drops for 3 s, and the primary's host is lost 1 s later"""
+    side.drop_packets(side.replica, 3)
+    time.sleep(1)
+    side.lose_host(side.primary)
+
+
+@event()
+def two_slow_commands(side):
+    """Two commands of 9 s in a row"""
+    prepare(side, ["MSET", *(word for i in range(500) for word in (side.key(i), i))])
+    with side.primary.client(timeout=events_load.PATIENCE_S) as c:
+        c.ok("CONFIG", "SET", "rdb-key-save-delay", 9 * 10**6 // c.ok("DBSIZE"))
+        c.ok("SAVE")
+        c.ok("SAVE")
+    side.primary("CONFIG", "SET", "rdb-key-save-delay", 0)
+
+
+@event(alone=True, keyway_only=True, compares_errors=False)
+def power_cut(side):
+    """Both nodes of a shard crash within 0.3 s during cross-slot scripts, and restart, three times"""
+    for user in range(30):
+        keys = [side.cluster.key(0, "user", n=3 + user), side.cluster.key(1, "user%d" % user, n=3)]
+        side.cross_slot.append(events_load.ScriptStream(side.servers, keys, side.cluster.key(1, "everyone", n=3)))
+    for gap_s in (0.1, 0.2, 0.3):
+        side.wait_recovered()
+        primary = side.cluster.primary_of(0)
+        side.crash(primary)
+        time.sleep(gap_s)
+        side.kill(side.replica if primary is side.primary else side.primary)
+        side.primary.spawn()
+        side.replica.spawn()

@@ -20,8 +20,17 @@ PATIENCE_S = 30  # longer than a failover of Redis Cluster
 INTERVAL_S = 0.04
 WRITERS = 2  # for each shard, next to one reader
 CONNECT_S, REFRESH_S, RETRY_S = 1, 0.5, 0.1
-RETRIED = ("MOVED", "CLUSTERDOWN", "TRYAGAIN", "LOADING")  # no event migrates slots, so there is no ASK
+RETRIED = ("MOVED", "CLUSTERDOWN", "TRYAGAIN", "LOADING")  # the clients' slots never migrate, so there is no ASK
+MAX_LOSS_S = 2  # docs/concepts/consistency.md
 BROKEN = (OSError, ConnectionClosed)
+
+# The times before and after a request, or the start of a fault.
+Span = collections.namedtuple("Span", "began ended")
+
+
+def may_be_lost(write, faults):
+    """Returns True if the guarantee permits the loss of an acknowledged write, because a fault followed it closely."""
+    return any(write.began <= fault.ended and fault.began - write.ended <= MAX_LOSS_S for fault in faults)
 
 
 class Failed(Exception):
@@ -115,21 +124,26 @@ class Stream(Client):
     def __init__(self, servers, keys, read_only=False):
         super().__init__(servers, keys[0])
         self.keys, self.read_only = keys, read_only
-        self.acknowledged = set()
+        self.acknowledged = {}  # the Span of each number
+        self.running = threading.Lock()  # hold it to suspend the stream
         self.waiting_since = None  # the start of the first request since the last success
         self.served_at = 0  # the start of the last successful request
         self.clock_from = self.longest_s = 0
         self.stopped = threading.Event()
         self.thread = harness.Worker(self._run)
 
+    def commands(self, number):
+        commands = [("SCARD", key) if self.read_only else ("SADD", key, number) for key in self.keys]
+        return commands if len(commands) == 1 else [("MULTI",), *commands, ("EXEC",)]
+
     def _run(self):
         for number in itertools.count():
-            commands = [("SCARD", key) if self.read_only else ("SADD", key, number) for key in self.keys]
-            began = time.monotonic()
-            self.waiting_since = self.waiting_since or began
-            if self.request(*(commands if len(commands) == 1 else [("MULTI",), *commands, ("EXEC",)]), read_only=self.read_only) is not None:
-                self.longest_s, self.waiting_since, self.served_at = self.stall_s(), None, began
-                self.acknowledged.add(b"%d" % number)
+            with self.running:
+                began = time.monotonic()
+                self.waiting_since = self.waiting_since or began
+                if self.request(*self.commands(number), read_only=self.read_only) is not None:
+                    self.longest_s, self.waiting_since, self.served_at = self.stall_s(), None, began
+                    self.acknowledged[b"%d" % number] = Span(began, time.monotonic())
             if self.stopped.wait(INTERVAL_S):
                 return
 
@@ -138,9 +152,40 @@ class Stream(Client):
         since = self.waiting_since
         return max(self.longest_s, time.monotonic() - max(since, self.clock_from) if since else 0)
 
-    def lost(self):
-        """The number of acknowledged writes that a key lacks, or None if the keys cannot be read."""
+    def audit(self, faults):
+        """Returns the counts of a stopped stream, or None if its keys cannot be read.
+
+        `lost`: acknowledged writes that a key lacks. `lost_old`: those that the guarantee protects. `torn`: writes that
+        only some of the keys have.
+        """
         if self.read_only:
-            return 0
+            return {}
         stored = [Client(self.servers, key).request(("SMEMBERS", key), read_only=True) for key in self.keys]
-        return None if None in stored else len(self.acknowledged - set.intersection(*map(set, stored)))
+        if None in stored:
+            return None
+        complete = set.intersection(*map(set, stored))
+        lost = [write for number, write in self.acknowledged.items() if number not in complete]
+        return {"lost": len(lost), "lost_old": sum(not may_be_lost(write, faults) for write in lost), "torn": len(set().union(*stored) - complete)}
+
+
+class ExpiringStream(Stream):
+    """Writes keys that expire within a second."""
+
+    def commands(self, number):
+        return [("SET", "%s:%d" % (self.keys[0], number), 1, "PX", 100 + number % 10 * 100)]
+
+    def audit(self, faults):
+        return {}
+
+
+class ScriptStream(Stream):
+    """Writes to two keys with a script. Like a rate limiter, it also increments a counter that all such streams share."""
+
+    SCRIPT = "redis.call('SADD', KEYS[1], ARGV[1]) redis.call('SADD', KEYS[2], ARGV[1]) return redis.call('INCR', KEYS[3])"
+
+    def __init__(self, servers, keys, counter):
+        self.counter = counter
+        super().__init__(servers, keys)
+
+    def commands(self, number):
+        return [("EVAL", self.SCRIPT, 3, *self.keys, self.counter, number)]

@@ -8,6 +8,7 @@ import contextlib
 import os
 import re
 import signal
+import subprocess
 import sys
 import time
 
@@ -66,6 +67,7 @@ class Side:
         except (net.NetworkUnavailable, FileNotFoundError) as e:
             self.net, self.net_error = None, e
         self.cross_slot, self.others, self.clients = [], [], []
+        self.faults = []  # the events_load.Span in which each one began
         self.start(disk)
         self.primary, self.replica = self.cluster.nodes[0], self.cluster.nodes[SHARDS]
         self.streams = [
@@ -90,13 +92,37 @@ class Side:
         self.clients.append(events_load.Client(self.servers, self.key("")))
         return self.clients[-1]
 
+    def add_expiring_keys(self):
+        self.streams.append(events_load.ExpiringStream(self.servers, [self.key("session")]))
+        self.wait_served()
+
+    @contextlib.contextmanager
+    def without_load(self):
+        with contextlib.ExitStack() as stack:
+            for stream in self.streams + self.cross_slot:
+                stack.enter_context(stream.running)
+            yield
+
+    def idle_slots(self, shard):
+        """Returns the longest range of a shard's slots that no client uses."""
+        used = [harness.slot_of(self.cluster.tag(shard, n)) for n in range(3)]
+        bounds = sorted([self.cluster.shard_slot(shard), *used, self.cluster.shard_slot(shard + 1)])
+        return max((range(low + 1, high) for low, high in zip(bounds, bounds[1:])), key=len)
+
     # ------------------------------------------------------------------------------------------------------- faults
+
+    @contextlib.contextmanager
+    def _fault(self):
+        began = time.monotonic()
+        yield
+        self.faults.append(events_load.Span(began, time.monotonic()))
 
     @contextlib.contextmanager
     def stopped(self, *servers):
         """Stops processes. Their kernel still acknowledges TCP segments."""
-        for server in servers:
-            server.proc.send_signal(signal.SIGSTOP)
+        with self._fault():
+            for server in servers:
+                server.proc.send_signal(signal.SIGSTOP)
         try:
             yield
         finally:
@@ -118,15 +144,31 @@ class Side:
             for server in servers:
                 server.kill()
 
-    def connect(self, node, connected):
+    def kill(self, node, how=signal.SIGKILL):
+        with self._fault():
+            node.kill(how)
+
+    def restart(self, node, how=signal.SIGKILL):
+        self.kill(node, how)
+        time.sleep(1)
+        node.start()
+
+    def _connect(self, node, connected):
         """Drops all packets to and from a node's host, or stops doing so."""
         if not self.net:
             raise Unavailable("needs network namespaces (%s)" % self.net_error)
         node.machine.set_reachable(connected)
-        self.net.cut(*[(node.machine, host) for host in self.net.hosts if not connected and host is not node.machine])
+        self.net.cut(*[(lost, host) for lost in self.net.hosts for host in self.net.hosts if not lost.reachable and host is not lost])
+
+    def drop_packets(self, node, seconds):
+        with self._fault():
+            self._connect(node, False)
+        time.sleep(seconds)
+        self._connect(node, True)
 
     def lose_host(self, node):
-        self.connect(node, False)
+        with self._fault():
+            self._connect(node, False)
         node.freeze()  # a killed process would close its connections
 
     # ----------------------------------------------------------------------------------------------------- recovery
@@ -139,7 +181,7 @@ class Side:
 
     def wait_served(self):
         now = time.monotonic()
-        self.wait(lambda: all(stream.served_at > now for stream in self.streams + self.cross_slot), "every client to be served")
+        self.wait(lambda: all(stream.served_at > now for stream in self.streams + self.cross_slot), "every client to be served", self.RECOVERY_S)
 
     def wait_recovered(self):
         """Waits until every client is served, and every running node is a primary or a replica that could replace one."""
@@ -177,28 +219,36 @@ class Side:
 
     def finish(self, operator):
         """Stops the load and returns the results. `operator` is the reason why the side needs one, or None."""
+        counts = {name: count - self.baseline[name] for name, count in self._count_logged().items()}
+        status = self.status() if operator else None
         now = time.monotonic()
-        readable = not operator or all(stream.served_at > now - 1 for stream in self.streams + self.cross_slot)
+        is_down = bool(operator) and any(stream.served_at < now - 1 for stream in self.streams + self.cross_slot)
+        is_forced = is_down and self.force_failover()
+        readable = is_forced or not is_down
         for stream in self.streams + self.cross_slot:
             stream.stopped.set()
 
         def summary(streams, clients):
             for stream in streams if readable else ():
                 stream.thread.finish()
-            lost = [stream.lost() if readable else None for stream in streams]
+            audits = [stream.audit(self.faults) if readable else None for stream in streams]
             return {
                 "stall_s": max(stream.stall_s() for stream in streams),
                 "errors": sum((client.errors for client in streams + clients), collections.Counter()),
                 "messages": sorted({client.last_error for client in streams + clients if client.errors and client.last_error}),
-                "lost": None if None in lost else sum(lost),
+                **{name: None if None in audits else sum(audit.get(name, 0) for audit in audits) for name in ("lost", "lost_old", "torn")},
             }
 
-        counts = {name: count - self.baseline[name] for name, count in self._count_logged().items()}
         cross_slot = summary(self.cross_slot, []) if self.cross_slot else None
-        return {**summary(self.streams, self.clients), **counts, "operator": operator, "cross_slot": cross_slot}
+        result = summary(self.streams, self.clients)
+        if result["lost"] is not None and not operator:
+            missing = self.count_lost_in_migration()
+            result.update(lost=result["lost"] + missing, lost_old=result["lost_old"] + missing)
+        return {**result, **counts, "operator": operator, "status": status, "forced": is_forced, "cross_slot": cross_slot}
 
 
 class Redis(Side):
+    RECOVERY_S = 45
     meta = None
 
     def start(self, disk):
@@ -215,8 +265,26 @@ class Redis(Side):
     def plan_failover(self):
         self.replica("CLUSTER", "FAILOVER")
 
+    def begin_migration(self, source, target):
+        self.cluster.move(self.idle_slots(source)[0], self.cluster.nodes[target]).begin()
+
+    def resume_migration(self):
+        """The slot stays open, as it does when a fault interrupts redis-cli."""
+
+    def count_lost_in_migration(self):
+        return 0
+
+    def status(self):
+        return None
+
+    def force_failover(self):
+        return False
+
 
 class Keyway(Side):
+    RECOVERY_S = 25  # longer than 'busy-timeout' and 'request-timeout'
+    migrating_keys = ()
+
     def start(self, disk):
         self.cluster = Cluster(disk, machines=self.machines(2 * SHARDS))
         # The slots of the transaction would otherwise move to one shard before most events.
@@ -232,6 +300,46 @@ class Keyway(Side):
 
     def plan_failover(self):
         self.meta.leader().keyway("FAILOVER", self.primary.addr)
+
+    def begin_migration(self, source, target):
+        """Starts to migrate slots with keys, and pauses, so that the migration cannot finish before the faults."""
+        slots = self.idle_slots(source)[:1000]
+        self.migrating_keys = [key for key in map("moving:{}".format, range(8000)) if harness.slot_of(key) in slots]
+        with self.proxy.client() as c:
+            c.ok("MSET", *(word for key in self.migrating_keys for word in (key, 1)))
+        time.sleep(events_load.MAX_LOSS_S)  # from now on, the guarantee protects them
+        with self.meta.raw() as c:
+            nodes = self.cluster.nodes
+            c.ok("KEYWAY", "RESHARD", "SLOTS", "%d-%d" % (slots[0], slots[-1]), "FROM", nodes[source].id, "TO", nodes[target].id)
+            c.ok("KEYWAY", "PAUSE", "move")
+
+    def resume_migration(self):
+        self.meta.leader().keyway("RESUME", "move")
+
+    def count_lost_in_migration(self):
+        with self.proxy.client() as c:
+            return sum(not c.ok("EXISTS", key) for key in self.migrating_keys)
+
+    def _cli(self, *words):
+        argv = [harness.bin_path("keyway-cli"), *words, "--meta", self.meta.leader().addr]
+        env = {**os.environ, "KEYWAY_META_SECRET": self.meta.secret}
+        return subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120).stdout
+
+    def status(self):
+        return self._cli("status")
+
+    def force_failover(self):
+        """Makes the first shard's only surviving copy serve, which shows what it lacks. Returns True if that worked."""
+        survivors = [node for node in (self.primary, self.replica) if node in self.cluster.live_nodes()]
+        if len(survivors) != 1:
+            return False
+        output = self._cli("failover", survivors[0].addr, "--force", "--to", survivors[0].addr)
+        try:
+            self.wait_served()
+        except NeedsOperator:
+            print("A forced failover did not restore service: %s" % output, file=sys.stderr)
+            return False
+        return True
 
 
 SIDES = {"keyway": Keyway, "redis": Redis}

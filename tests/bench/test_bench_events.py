@@ -5,12 +5,15 @@ import re
 import pytest
 
 import events
+import events_pairs
+from events_load import Span, may_be_lost
 
 pytestmark = pytest.mark.release_only
 
 
-def result(errors=0, operator=None):
-    return {"errors": {"INDOUBT": errors}, "operator": operator}
+def result(errors=0, operator=None, forced=False, lost_old=0, torn=0, cross_slot_errors=0):
+    cross_slot = {"errors": {"INDOUBT": cross_slot_errors}, "lost": 0, "lost_old": 0, "torn": torn}
+    return {"errors": {"INDOUBT": errors}, "operator": operator, "forced": forced, "lost": lost_old, "lost_old": lost_old, "cross_slot": cross_slot}
 
 
 def test_prints_both_sides(capsys):
@@ -25,6 +28,31 @@ def test_the_rule():
     assert "more errors" in events.violation("stalled-proxy", {"keyway": result(1)})
     assert "operator" in events.violation("crash", {"keyway": result(0, "down"), "redis": result(2)})
     assert "failed to run" in events.violation("crash", {"keyway": result(), "redis": None})
+    assert "planned" in events.violation("planned-failover", {"keyway": result(cross_slot_errors=1), "redis": result(2)})
+    assert "two seconds" in events.violation("crash", {"keyway": result(lost_old=1)})
+    assert "torn" in events.violation("crash", {"keyway": result(torn=1)})
+    assert "cannot be read" in events.violation("crash", {"keyway": result(lost_old=None)})
+
+
+def test_a_pair_may_stay_down_only_with_evidence():
+    pair = "replica-partition+0.2+primary-crash"
+    assert not events.violation(pair, {"keyway": result(9, "down", forced=True, lost_old=1), "redis": result()})
+    assert not events.violation(pair, {"keyway": result(9, "down", forced=True, torn=1), "redis": result()})
+    assert "operator" in events.violation(pair, {"keyway": result(9, "down", forced=True), "redis": result()})
+    assert "operator" in events.violation(pair, {"keyway": result(9, "down", lost_old=None), "redis": result()})
+    assert "operator" in events.violation("crash", {"keyway": result(0, "down", forced=True, lost_old=1), "redis": result()})
+
+
+def test_only_writes_just_before_a_fault_may_be_lost():
+    faults = [Span(10, 10.1), Span(15, 15.1)]
+    assert [at for at in (7, 9, 10.05, 11, 14, 16) if may_be_lost(Span(at, at + 0.1), faults)] == [9, 10.05, 14]
+
+
+def test_the_seed_decides_the_pairs():
+    names = events_pairs.generate(1, 40)
+    assert len(set(names)) == 40 and all(map(events.find, names))
+    assert names[:5] == events_pairs.generate(1, 5) != events_pairs.generate(2, 5)
+    assert not events.find("primary-crash+1.0+replica-lost-host")
 
 
 def test_writes_a_skipped_event_with_its_reason(tmp_path, monkeypatch):
