@@ -39,6 +39,7 @@ static const struct {
     {&kw_cli_command_attach, NULL},
     {&kw_cli_command_detach, NULL},
     {&kw_cli_command_failover, NULL},
+    {&kw_cli_command_host, NULL},
     {&kw_cli_command_node, NULL},
     {&kw_cli_command_shard, NULL},
     {&kw_cli_command_reshard, NULL},

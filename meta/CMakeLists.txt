@@ -8,8 +8,8 @@ kw_library(kw_meta_watch SOURCES client/meta_watch.c DEPENDS kw_meta_client kw_m
 if(TARGET PkgConfig::RAFT)
   unset(lto_compile_flags) # the proxy uses none of this
   add_link_options(${no_lto_link_flags})
-  kw_library(kw_meta SOURCES *.c api/*.c commands/*.c failover/*.c families/*.c history/*.c leader/*.c locks/*.c
-    locks/prefix/*.c maintenance/*.c migration/*.c proxies/*.c settings/*.c status/*.c topology/*.c
+  kw_library(kw_meta SOURCES *.c api/*.c commands/*.c failover/*.c families/*.c history/*.c hosts/*.c leader/*.c
+    locks/*.c locks/prefix/*.c maintenance/*.c migration/*.c proxies/*.c settings/*.c status/*.c topology/*.c
     DEPENDS kw_raft kw_meta_state kw_lua PkgConfig::RAFT)
   kw_program(keyway-meta kw_meta)
 endif()

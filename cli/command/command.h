@@ -185,7 +185,7 @@ int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(cons
 extern const struct kw_cli_command kw_cli_command_advice, kw_cli_command_attach, kw_cli_command_backup,
     kw_cli_command_create, kw_cli_command_databases, kw_cli_command_debug_bundle, kw_cli_command_detach,
     kw_cli_command_doctor, kw_cli_command_events, kw_cli_command_export, kw_cli_command_failover,
-    kw_cli_command_families, kw_cli_command_hotkeys, kw_cli_command_import, kw_cli_command_library,
+    kw_cli_command_families, kw_cli_command_host, kw_cli_command_hotkeys, kw_cli_command_import, kw_cli_command_library,
     kw_cli_command_local, kw_cli_command_locate, kw_cli_command_lock, kw_cli_command_memory, kw_cli_command_meta,
     kw_cli_command_node, kw_cli_command_ops, kw_cli_command_proxy, kw_cli_command_rebalance, kw_cli_command_reshard,
     kw_cli_command_restore, kw_cli_command_shard, kw_cli_command_slots, kw_cli_command_snapshot, kw_cli_command_status,

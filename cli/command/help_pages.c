@@ -296,6 +296,30 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .examples = "# Cancel the migration\n"
                  "keyway-cli ops cancel"},
 
+    {"host", "Take a host out of service, and put it back",
+     .description = "Prepares a host for maintenance. See docs/operate/reboot.md."},
+
+    {"host drain", "Move primaries, leadership and clients off a host", .usage = "[HOST] [options]",
+     .description =
+         "Replaces the host's primaries with planned failovers, moves the metadata leadership, and drains its "
+         "proxies. HOST is an address without a port, and defaults to this host. The command changes "
+         "nothing if the cluster cannot do without the host.\n\n"
+         "The host stays drained until you resume it, even if it reboots. Its processes keep running, and "
+         "its replicas can still replace a primary that fails.",
+     .examples = "# Check whether the cluster can do without this host\n"
+                 "keyway-cli host drain --dry-run\n\n"
+                 "# Drain another host\n"
+                 "keyway-cli host drain 10.0.0.12",
+     .exit_codes = "0    The host can shut down\n"
+                   "1    The drain is unsafe, or did not finish\n"
+                   "3    The host is drained, but stopping it would cause an outage"},
+
+    {"host resume", "Put a drained host back into service", .usage = "[HOST] [options]",
+     .description = "Makes the host's proxies report ready, and lets failback return primaries to it. HOST is an "
+                    "address without a port, and defaults to this host.",
+     .examples = "# Resume a host after maintenance\n"
+                 "keyway-cli host resume 10.0.0.12"},
+
     {"proxy", "List, drain, upgrade and remove proxies",
      .description = "Manages the proxies (keyway-proxy). See docs/operate/drain.md."},
 

@@ -2,10 +2,11 @@
  * `keyway-cli proxy`. The actions list and remove use the registry of the metadata service. The actions drain and
  * upgrade connect only to the proxy, so they also work without that service.
  */
+#include "cli/manage/proxy.h"
+
 #include <stdio.h>
 #include <string.h>
 
-#include "cli/command/command.h"
 #include "cli/connect/link.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
@@ -144,20 +145,18 @@ static bool drain_check(struct kw_cli_context *cli) {
     return true;
 }
 
-static bool drain_start(struct kw_cli_context *cli, char error[ERROR_SIZE]) {
+static bool drain_start(redisContext *link, char error[ERROR_SIZE]) {
     KW_ASSERT(!kw_cli_is_dry_run() && !drain_options.cancel);
     const char *delay = drain_options.has_delay ? KW_CLI_TEXT(" DELAY %u", drain_options.delay_s) : "";
     const char *format = KW_CLI_TEXT("KEYWAY DRAIN START%s%s", delay, drain_options.redirect ? " REDIRECT %s" : "");
-    return kw_cli_link_succeeds(cli->proxy, error, ERROR_SIZE, format, drain_options.redirect);
+    return kw_cli_link_succeeds(link, error, ERROR_SIZE, format, drain_options.redirect);
 }
 
-static void print_drained(const char *address, long long clients) {
-    if (clients > 0) {
-        (void)printf("%lld client%s connected again during the drain. Check that your load balancer uses /readyz, and "
-                     "that no application uses this proxy's own address.\n",
-                     clients, KW_CLI_PLURAL(clients));
-    }
-    (void)printf("Drained %s. You can stop it, or run `keyway-cli proxy drain %s --cancel`.\n", address, address);
+static void print_returned(long long clients) {
+    if (clients == 0) return;
+    (void)printf("%lld client%s connected again during the drain. Check that your load balancer uses /readyz, and "
+                 "that no application uses this proxy's own address. A virtual IP moves only when the proxy stops.\n",
+                 clients, KW_CLI_PLURAL(clients));
 }
 
 /* Prints each new state. Returns an exit code, or -1 while the drain is running. */
@@ -174,7 +173,7 @@ static int drain_report(const char *address, const redisReply *status, char last
         if (changed)
             kw_report_progress("Waiting for %lld client%s to finish or move.", closing, KW_CLI_PLURAL(closing));
     } else if (strcmp(state, "drained") == 0) {
-        print_drained(address, clients);
+        print_returned(clients);
         return KW_EXIT_OK;
     } else {
         return KW_FAIL(KW_EXIT_FAILED, "The drain of %s did not finish: %s.", address,
@@ -184,27 +183,32 @@ static int drain_report(const char *address, const redisReply *status, char last
     return -1;
 }
 
-static int drain_wait(struct kw_cli_context *cli) {
+static int drain_wait(redisContext *link, const char *address) {
     char state[16] = "";
     for (;; kw_process_pause_ms(POLL_MS)) {
-        redisReply *status = kw_cli_link_command(cli->proxy, "KEYWAY DRAIN STATUS");
-        int code = drain_report(cli->args[0], status, state);
+        redisReply *status = kw_cli_link_command(link, "KEYWAY DRAIN STATUS");
+        int code = drain_report(address, status, state);
         freeReplyObject(status);
         if (code >= 0) return code;
     }
 }
 
-static int drain(struct kw_cli_context *cli) {
+int kw_cli_proxy_drain(redisContext *link, const char *address, bool cancel) {
     char error[ERROR_SIZE];
-    bool cancel = drain_options.cancel;
-    if (!kw_cli_change("%s proxy %s", cancel ? "cancel the drain of" : "drain", cli->args[0])) return KW_EXIT_OK;
-    if (!(cancel ? kw_cli_link_succeeds(cli->proxy, error, sizeof(error), "KEYWAY DRAIN CANCEL")
-                 : drain_start(cli, error)))
-        return KW_FAIL(KW_EXIT_FAILED, "Cannot %s %s: %s", cancel ? "cancel the drain of" : "drain", cli->args[0],
-                       error);
-    if (!cancel) return drain_wait(cli);
-    (void)printf("%s is in service.\n", cli->args[0]);
+    if (!kw_cli_change("%s proxy %s", cancel ? "cancel the drain of" : "drain", address)) return KW_EXIT_OK;
+    if (!(cancel ? kw_cli_link_succeeds(link, error, sizeof(error), "KEYWAY DRAIN CANCEL") : drain_start(link, error)))
+        return KW_FAIL(KW_EXIT_FAILED, "Cannot %s %s: %s", cancel ? "cancel the drain of" : "drain", address, error);
+    if (!cancel) return drain_wait(link, address);
+    (void)printf("%s is in service.\n", address);
     return KW_EXIT_OK;
+}
+
+static int drain(struct kw_cli_context *cli) {
+    const char *address = cli->args[0];
+    int code = kw_cli_proxy_drain(cli->proxy, address, drain_options.cancel);
+    if (code == KW_EXIT_OK && !drain_options.cancel && !cli->dry_run)
+        (void)printf("Drained %s. You can stop it, or run `keyway-cli proxy drain %s --cancel`.\n", address, address);
+    return code;
 }
 
 static const struct kw_cli_option drain_option_table[] = {

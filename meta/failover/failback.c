@@ -12,6 +12,7 @@
 #include "cluster/restore.h"
 #include "meta/failover/internal.h"
 #include "meta/history/state/history.h"
+#include "meta/state/drained_hosts.h"
 #include "meta/state/operations.h"
 
 enum { REQUEST_MS = 1000 }; /* longest time between the event of a failback and the event of its failover */
@@ -56,6 +57,8 @@ static bool follows_failback(const struct kw_meta_state *state, const struct kw_
 
 static bool starts_hold(const struct kw_meta_state *state, const struct kw_event *event) {
     bool requested = event->numbers[0] == KW_FAILOVER_PLANNED || event->numbers[0] == KW_FAILOVER_FORCED;
+    /* A drain needs no hold, because its record keeps failback away for exactly as long as necessary. */
+    if (event->numbers[1] != KW_DRAINED_BY_NONE) requested = false;
     switch (event->type) {
     case KW_EVENT_FAILOVER_STARTED: return requested && !follows_failback(state, event);
     case KW_EVENT_FAILOVER_COMPLETED: return event->numbers[0] == KW_FAILOVER_EXTERNAL;
@@ -64,7 +67,7 @@ static bool starts_hold(const struct kw_meta_state *state, const struct kw_event
     }
 }
 
-/* The hold covers all shards, because a host that an operator has drained must not get another shard's primary. */
+/* The hold covers all shards, because a host that an operator has emptied must not get another shard's primary. */
 static bool is_held(const struct kw_meta_state *state, uint64_t hold_ms) {
     struct kw_event event;
     uint64_t now_ms = kw_clock_wall_us() / 1000;
@@ -81,6 +84,7 @@ static bool is_held(const struct kw_meta_state *state, uint64_t hold_ms) {
 static bool may_promote(const struct kw_failover *failover, unsigned replica, unsigned primary) {
     const struct kw_probe *to = kw_failover_probe_at(failover, replica),
                           *from = kw_failover_probe_at(failover, primary);
+    if (kw_drained_hosts_cause(kw_failover_state(failover), failover->map->nodes[replica].host)) return false;
     struct kw_str why = {0};
     bool denied = kw_failover_find_obstacle(failover, from->id, KW_CAN_MONITOR | KW_CAN_PAUSE, &why) ||
                   kw_failover_find_obstacle(failover, to->id, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why);

@@ -43,6 +43,9 @@ void kw_failover_update(struct kw_failover *failover);
 void kw_failover_vote(struct kw_failover *failover, uint64_t voter, struct kw_arg text, unsigned inaccessible,
                       struct kw_arg problem);
 
+/* Returns true if another metadata node has sent this leader a vote in the last second. */
+bool kw_failover_hears_from(const struct kw_failover *failover, uint64_t voter);
+
 /*
  * Replaces the primary `from` with `to`, or with the best replica if `to` is NULL. `force` proceeds even if the primary
  * is unreachable, without waiting for the replica to catch up. `done` runs once, possibly inline, with NULL on success

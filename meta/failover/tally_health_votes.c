@@ -1,6 +1,7 @@
 /*
  * Failure detection. Each follower sends its view of the Redis nodes to the leader as a vote (votes.h), and the leader
- * derives each node's health from the majority. A leader with a poor view transfers the leadership.
+ * derives each node's health from the majority. A leader with a poor view, or on a drained host, transfers the
+ * leadership.
  */
 
 #include "base/alloc.h"
@@ -8,6 +9,7 @@
 #include "base/log.h"
 #include "meta/failover/internal.h"
 #include "meta/failover/migration_handover.h"
+#include "meta/state/drained_hosts.h"
 
 enum {
     VOTE_LAG_MS = 3000,        /* until every metadata node has noticed that a node responds again */
@@ -101,6 +103,42 @@ void kw_failover_send_vote(struct kw_failover *failover) {
     kw_str_deinit(&text);
 }
 
+bool kw_failover_hears_from(const struct kw_failover *failover, uint64_t voter) {
+    return failover && kw_votes_unreachable(&failover->votes, voter, kw_clock_ms()) >= 0;
+}
+
+/* Returns false if the last attempt was too recent. The service accepts no writes during a transfer. */
+static bool transfer_leadership(struct kw_failover *failover, uint64_t to, uint64_t now) {
+    if (failover->transfer_ms && now - failover->transfer_ms < TRANSFER_PAUSE_MS) return false;
+    failover->transfer_ms = now;
+    (void)kw_raft_node_transfer(failover->options.raft_node, to, NULL, NULL);
+    return true;
+}
+
+/*
+ * A node on a drained host still stands for election, because it may be the only one that can win. It then passes the
+ * leadership on, but not to a node that reaches fewer Redis nodes, which would pass it back.
+ */
+static void leave_drained_host(struct kw_failover *failover, unsigned down, uint64_t now) {
+    const struct kw_meta_state *state = kw_failover_state(failover);
+    struct kw_raft_node_stats stats;
+    bool would_delay_failover = failover->op_version && !failover->alarm.len;
+    if (would_delay_failover || kw_drained_hosts_record(state).len == 0) return;
+    kw_raft_node_stats(failover->options.raft_node, &stats);
+    if (!kw_drained_hosts_cause(state, stats.leader.host)) return;
+    const struct kw_raft_node_member *best = NULL;
+    for (unsigned i = 0; i < stats.member_count; i++) {
+        const struct kw_raft_node_member *member = &stats.members[i];
+        int unreachable = kw_votes_unreachable(&failover->votes, member->peer.id, now);
+        if (!member->voter || kw_drained_hosts_cause(state, member->peer.address.host)) continue;
+        if (unreachable < 0 || (unsigned)unreachable > down) continue;
+        if (!best || member->match_index > best->match_index) best = member;
+    }
+    if (!best || !transfer_leadership(failover, best->peer.id, now)) return;
+    kw_log(KW_LOG_NOTICE, "failover: Transferring leadership to metadata node %llu, because this host is drained.",
+           (unsigned long long)best->peer.id);
+}
+
 /*
  * The leader can promote only a replica that it reaches. If another metadata node reaches more Redis nodes for a while,
  * that one should lead. If the transfer fails, it is retried later.
@@ -114,17 +152,16 @@ void kw_failover_check_reachability(struct kw_failover *failover) {
     uint64_t now = kw_clock_ms(), other = kw_votes_best(&failover->votes, now, &fewer);
     if (!other || fewer >= down) {
         failover->better_peer_ms = 0;
+        leave_drained_host(failover, down, now);
         return;
     }
     if (!failover->better_peer_ms) failover->better_peer_ms = now;
     if (now - failover->better_peer_ms < BETTER_PEER_MS) return;
-    if (failover->transfer_ms && now - failover->transfer_ms < TRANSFER_PAUSE_MS) return;
-    failover->transfer_ms = now;
+    if (!transfer_leadership(failover, other, now)) return;
     kw_log(KW_LOG_WARNING,
            "failover: Transferring leadership because of unreachable Redis nodes: %u from this node, but %u from "
            "metadata node %llu. Check the network between this host and the Redis nodes.",
            down, fewer, (unsigned long long)other);
-    (void)kw_raft_node_transfer(failover->options.raft_node, other, NULL, NULL);
 }
 
 void kw_failover_vote(struct kw_failover *failover, uint64_t voter, struct kw_arg text, unsigned inaccessible,

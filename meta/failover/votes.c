@@ -78,15 +78,20 @@ static unsigned count_down(const struct kw_str *text) {
     return spaces / 2;
 }
 
+int kw_votes_unreachable(const struct kw_votes *votes, uint64_t voter, uint64_t now_ms) {
+    const struct kw_vote *vote = kw_votes_find(votes, voter);
+    if (!voter || !vote || now_ms - vote->at_ms > VALID_MS) return -1;
+    return (int)(count_down(&vote->text) + vote->inaccessible);
+}
+
 uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *down) {
     uint64_t best = 0;
     for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
         const struct kw_vote *vote = &votes->list[i];
-        if (!vote->voter || now_ms - vote->at_ms > VALID_MS) continue;
-        unsigned total = count_down(&vote->text) + vote->inaccessible;
-        if (best && total >= *down) continue;
+        int total = kw_votes_unreachable(votes, vote->voter, now_ms);
+        if (total < 0 || (best && (unsigned)total >= *down)) continue;
         best = vote->voter;
-        *down = total;
+        *down = (unsigned)total;
     }
     return best;
 }

@@ -40,6 +40,8 @@ void kw_vote_count(struct kw_vote_count *count, enum kw_health health, bool busy
 void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct kw_map *map,
                     struct kw_vote_count *counts, uint64_t now_ms);
 
+/* Returns the number of nodes that are down or inaccessible for a voter, or -1 if it has no recent vote. */
+int kw_votes_unreachable(const struct kw_votes *votes, uint64_t voter, uint64_t now_ms);
 /* Returns the recent voter with the fewest down or inaccessible nodes, or 0. Sets `down` to that number. */
 uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *down);
 

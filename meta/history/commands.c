@@ -50,6 +50,8 @@ static const struct {
     [KW_EVENT_PROXY_RESTARTED] = {"proxy-restarted",
                                   "Proxy %s keeps serving with version %a. Its other process (version %b) has exited.",
                                   false},
+    [KW_EVENT_HOST_DRAINED] = {"host-drained", "Started to drain host %s (cause: %a).", false},
+    [KW_EVENT_HOST_RESUMED] = {"host-resumed", "Host %s is back in service.", false},
     [KW_EVENT_META_LEADER_CHANGED] = {"meta-leader-changed", NULL, false},
     [KW_EVENT_META_MEMBERS_CHANGED] = {"meta-members-changed", NULL, false},
     [KW_EVENT_META_UPGRADED] = {"meta-upgraded", "The metadata service now uses format level %0.", false},

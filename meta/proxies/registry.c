@@ -158,6 +158,13 @@ unsigned kw_api_proxies_durable(const struct kw_api *api) {
     return highest;
 }
 
+bool kw_api_proxy_is_serving(const struct kw_api *api, const struct kw_ptable_item *proxy) {
+    const struct proxy_state *state = state_find(api, proxy->key, proxy->key_len);
+    if (!state || !state->registered || kw_clock_loop_ms(api->loop) - state->at_ms >= LATE_MS) return false;
+    struct kw_arg items = kw_proxy_record_items(proxy);
+    return !kw_starts_with(items.data, items.len, "draining;");
+}
+
 void kw_api_proxies(struct kw_api_call *call) {
     struct kw_api *api = call->api;
     const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);

@@ -21,3 +21,6 @@ unsigned kw_api_proxies_durable(const struct kw_api *api);
 
 /* Makes this connection the one that gets the questions of other proxies (relay.c). Copies the ID. */
 void kw_api_relay_attach(struct kw_api_session *session, struct kw_arg proxy_id);
+
+/* Returns true if the proxy with this record has just reported to this leader, and is not draining. */
+bool kw_api_proxy_is_serving(const struct kw_api *api, const struct kw_ptable_item *proxy);

@@ -62,7 +62,7 @@ meta/api meta/leader
 meta/history meta/maintenance
 meta/failover
 meta/proxies meta/locks/prefix
-meta/locks meta/families
+meta/locks meta/families meta/hosts
 meta/migration meta/topology
 meta/status
 meta/commands

@@ -34,9 +34,9 @@ enum kw_event_type {
     KW_EVENT_NODE_RECOVERED,
     KW_EVENT_NODE_MOVED, /* before: its old address */
     KW_EVENT_REPLICA_ADDED,
-    KW_EVENT_FAILOVER_STARTED,   /* shard; subject: the primary; numbers: enum kw_failover_reason */
+    KW_EVENT_FAILOVER_STARTED,   /* shard; subject: the primary; numbers: enum kw_failover_reason, kw_drained_by */
     KW_EVENT_FAILOVER_COMPLETED, /* shard; subject: the new primary; before: the old one; numbers: the outcome */
-    KW_EVENT_FAILOVER_ABORTED,   /* shard; subject: the primary */
+    KW_EVENT_FAILOVER_ABORTED,   /* as for KW_EVENT_FAILOVER_STARTED */
     KW_EVENT_FAILOVER_PAUSED,    /* numbers: the duration in milliseconds, or 0 */
     KW_EVENT_FAILOVER_RESUMED,   /* numbers: 1 if the pause expired */
     KW_EVENT_MIGRATION_STARTED,  /* numbers: slots, enum kw_migration_reason; before, after: the shards */
@@ -56,6 +56,8 @@ enum kw_event_type {
     KW_EVENT_META_RESTORED,        /* numbers: the recovery epoch */
     KW_EVENT_FAILBACK,             /* after: the value of KW_FAILBACK_KEY */
     KW_EVENT_PROXY_RESTARTED,      /* subject: its address; before, after: its versions */
+    KW_EVENT_HOST_DRAINED,         /* subject: the host; after: kw_drained_by_name() */
+    KW_EVENT_HOST_RESUMED,         /* subject: the host */
     KW_EVENT_TYPES,
 };
 

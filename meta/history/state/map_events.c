@@ -8,6 +8,7 @@
 #include "cluster/restore.h"
 #include "cluster/topology/shard_ids.h"
 #include "meta/history/state/hooks.h"
+#include "meta/state/drained_hosts.h"
 
 struct numbered_map {
     const struct kw_map *map;
@@ -137,13 +138,14 @@ static void compare_maps(struct kw_meta_state *state, const struct numbered_map 
     }
 }
 
-/* Failover counts, a pause and the time of a backup must not carry over to another cluster. */
+/* Failover counts, a pause, drains and the time of a backup must not carry over to another cluster. */
 static void on_detached(struct kw_meta_state *state, const struct numbered_map *old) {
     for (unsigned i = 0; i < old->map->node_count; i++) {
         kw_history_forget_shard(state, old->ids[i]);
         kw_history_set_failed(state, old->map->nodes[i].id, false);
     }
     kw_ptable_delete(state->tables[KW_META_CLUSTER], KW_FAILOVER_PAUSE_KEY, strlen(KW_FAILOVER_PAUSE_KEY));
+    kw_ptable_delete(state->tables[KW_META_CLUSTER], KW_DRAINED_HOSTS_KEY, strlen(KW_DRAINED_HOSTS_KEY));
     kw_ptable_delete(state->tables[KW_META_FAMILIES], KW_BACKUP_TIME_KEY, strlen(KW_BACKUP_TIME_KEY));
     kw_history_append(state, &(struct kw_event){.type = KW_EVENT_CLUSTER_DETACHED});
 }
@@ -177,7 +179,7 @@ void kw_history_on_failover(struct kw_meta_state *state, const struct kw_failove
     unsigned *ids = kw_meta_state_shard_ids(state);
     struct kw_event event = {.type = after ? KW_EVENT_FAILOVER_STARTED : KW_EVENT_FAILOVER_ABORTED,
                              .shard = ids[primary],
-                             .numbers = {op->reason}};
+                             .numbers = {op->reason, kw_drained_hosts_cause(state, state->map->nodes[primary].host)}};
     append_for_node(state, event, &state->map->nodes[primary], NULL);
     if (!after) kw_history_count_failover(state, event.shard, KW_FAILOVER_ABORTED);
     kw_free(ids);

@@ -7,6 +7,7 @@
 #include "cluster/migration/operation_record.h"
 #include "cluster/nodes/node_config.h"
 #include "meta/history/state/hooks.h"
+#include "meta/state/drained_hosts.h"
 
 /* `before` and `after` are empty if the record does not exist. */
 struct change {
@@ -119,9 +120,23 @@ static void on_pause(struct kw_meta_state *state, const struct change *change) {
     }
 }
 
+static void on_drained_hosts(struct kw_meta_state *state, const struct change *change) {
+    struct kw_arg rest = change->after, host;
+    for (enum kw_drained_by cause; (cause = kw_drained_hosts_next(&rest, &host));) {
+        struct kw_event event = {
+            .type = KW_EVENT_HOST_DRAINED, .subject = host, .after = kw_arg_of(kw_drained_by_name(cause))};
+        if (kw_drained_hosts_find(change->before, host) != cause) kw_history_append(state, &event);
+    }
+    for (rest = change->before; kw_drained_hosts_next(&rest, &host);) {
+        if (!kw_drained_hosts_find(change->after, host))
+            kw_history_append(state, &(struct kw_event){.type = KW_EVENT_HOST_RESUMED, .subject = host});
+    }
+}
+
 /* The first leader and members that are recorded are not a change. */
 static void on_cluster_record(struct kw_meta_state *state, const struct change *change) {
     if (kw_arg_equals(change->key, KW_FAILOVER_PAUSE_KEY)) on_pause(state, change);
+    if (kw_arg_equals(change->key, KW_DRAINED_HOSTS_KEY)) on_drained_hosts(state, change);
     if (!change->existed || !change->exists) return;
     if (kw_arg_equals(change->key, KW_META_LEADER_KEY)) append_change(state, KW_EVENT_META_LEADER_CHANGED, change);
     if (kw_arg_equals(change->key, KW_META_MEMBERS_KEY)) append_change(state, KW_EVENT_META_MEMBERS_CHANGED, change);
@@ -188,9 +203,10 @@ void kw_history_on_level(struct kw_meta_state *state) {
     if (state->touched) append_type(state, KW_EVENT_META_UPGRADED, state->level);
 }
 
-/* The maintenance that a saved pause was for is long over, and the leader and members belong to another service. */
+/* The maintenance of a saved pause or drain is long over, and the leader and members belong to another service. */
 void kw_history_on_restore(struct kw_meta_state *state) {
-    static const char *const outdated[] = {KW_FAILOVER_PAUSE_KEY, KW_META_LEADER_KEY, KW_META_MEMBERS_KEY};
+    static const char *const outdated[] = {KW_FAILOVER_PAUSE_KEY, KW_DRAINED_HOSTS_KEY, KW_META_LEADER_KEY,
+                                           KW_META_MEMBERS_KEY};
     for (size_t i = 0; i < KW_ARRAY_LEN(outdated); i++)
         kw_ptable_delete(state->tables[KW_META_CLUSTER], outdated[i], strlen(outdated[i]));
     append_type(state, KW_EVENT_META_RESTORED, state->recovery_epoch);
