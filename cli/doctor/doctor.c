@@ -15,7 +15,7 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cluster/nodes/node_info.h"
+#include "cluster/nodes/node_usage.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
@@ -23,6 +23,22 @@
 const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node) {
     KW_ASSERT(node < doctor->pool->count);
     return kw_redis_string(doctor->infos[node]);
+}
+
+bool kw_cli_doctor_hosts_explain_replicas(const struct kw_cli_doctor *doctor, const char *address) {
+    const redisReply *replicas = kw_redis_map_get(kw_redis_find_map(doctor->shards, "address", address), "replicas");
+    KW_REDIS_FOREACH (replica, replicas) {
+        if (!kw_cli_status_host_explains(doctor->status, kw_redis_string(replica))) return false;
+    }
+    return kw_redis_len(replicas) > 0;
+}
+
+static void check_hosts(struct kw_cli_doctor *doctor) {
+    KW_REDIS_FOREACH (host, kw_redis_map_get(doctor->status, "host_notices")) {
+        bool is_running = kw_redis_map_int(host, "processes_down", 0) == 0;
+        kw_cli_doctor_add(doctor, is_running ? KW_FAULT_HOST_DRAINED : KW_FAULT_HOST_DOWN,
+                          kw_redis_map_string(host, "notice"), NULL, NULL);
+    }
 }
 
 static void check_proxies(struct kw_cli_doctor *doctor, const redisReply *proxies) {
@@ -49,6 +65,7 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
     if (nodes == NULL || doctor->shards == NULL)
         kw_cli_line_add(&doctor->skipped, "In-sync sets, because the metadata service did not return them.");
     KW_REDIS_FOREACH (shard, doctor->shards) {
+        if (kw_cli_doctor_hosts_explain_replicas(doctor, kw_redis_map_string(shard, "address"))) continue;
         const redisReply *replica = kw_redis_find_map(nodes, "primary", kw_redis_map_string(shard, "primary"));
         if (kw_redis_len(kw_redis_map_get(shard, "in_sync")) == 0 && kw_cli_node_is_out_of_sync(replica))
             kw_cli_doctor_add(doctor, KW_FAULT_NO_IN_SYNC, kw_redis_map_string(shard, "address"), NULL,
@@ -110,6 +127,9 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     KW_REDIS_FOREACH (step, kw_redis_map_get(status.status, "failed_safety_steps"))
         kw_cli_doctor_add(doctor, KW_FAULT_SAFETY_STEP, kw_redis_string(step), NULL, NULL);
     check_proxies(doctor, status.proxies);
+    doctor->status = status.status;
+    status.status = NULL;
+    check_hosts(doctor);
     check_in_sync_sets(doctor);
     check_restore(doctor);
     kw_cli_status_deinit(&status);
@@ -120,10 +140,22 @@ static void check_reachability(struct kw_cli_doctor *doctor) {
         const struct kw_cli_pool_node *node = &doctor->pool->nodes[i];
         const char *why = kw_redis_error(doctor->infos[i], node->error);
         if (kw_cli_doctor_info(doctor, i)[0] != '\0') continue;
+        if (kw_cli_status_host_explains(doctor->status, node->topo->addr)) continue;
         bool busy = node->stays_busy ||
                     kw_redis_map_int(kw_redis_find_map(doctor->nodes, "id", node->topo->id), "busy", 0) == 1;
         kw_cli_doctor_add(doctor, busy ? KW_FAULT_BUSY : KW_FAULT_UNREACHABLE, node->topo->addr, busy ? NULL : why,
                           NULL);
+    }
+}
+
+static void check_loading(struct kw_cli_doctor *doctor) {
+    for (unsigned i = 0; i < doctor->pool->count; i++) {
+        const char *text = kw_cli_doctor_info(doctor, i);
+        struct kw_node_info info;
+        (void)kw_node_info_parse(&info, text, strlen(text));
+        if (!info.loading) continue;
+        kw_cli_doctor_add(doctor, KW_FAULT_LOADING, doctor->pool->nodes[i].topo->addr,
+                          kw_node_usage_loading(&info).text, NULL);
     }
 }
 
@@ -211,6 +243,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     check_meta_service(doctor);
     check_proxy_culprit(doctor);
     check_reachability(doctor);
+    check_loading(doctor);
     check_availability(doctor);
     kw_cli_doctor_check_shards(doctor);
     kw_cli_doctor_check_nodes(doctor);
@@ -226,6 +259,7 @@ static void doctor_deinit(struct kw_cli_doctor *doctor) {
     for (size_t i = 0; i < KW_FAULTS; i++) json_decref(doctor->findings[i]);
     freeReplyObject(doctor->shards);
     freeReplyObject(doctor->nodes);
+    freeReplyObject(doctor->status);
     kw_free(doctor->samples);
     kw_str_deinit(&doctor->users);
     kw_str_deinit(&doctor->skipped);

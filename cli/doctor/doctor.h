@@ -12,6 +12,8 @@
 /* In the order of the report: faults that lose data or block clients come first. */
 enum kw_cli_fault {
     KW_FAULT_DOWN,
+    KW_FAULT_HOST_DOWN,
+    KW_FAULT_LOADING,
     KW_FAULT_RESTORE,
     KW_FAULT_NO_LEASE,
     KW_FAULT_WRITES,
@@ -45,6 +47,7 @@ enum kw_cli_fault {
     KW_FAULT_CLIENTS,
     KW_FAULT_CLOCK,
     KW_FAULT_SAME_HOST, /* this one and the rest are recommendations */
+    KW_FAULT_HOST_DRAINED,
     KW_FAULT_CROSS_SLOT,
     KW_FAULT_MODULE_ADVISED,
     KW_FAULT_EVICTS,
@@ -77,6 +80,7 @@ struct kw_cli_doctor {
     struct kw_str skipped;                /* checks that could not run, one per line */
     unsigned long long keys, sampled;
     redisReply *shards, *nodes; /* owned; the replies to KEYWAY SHARDS and KEYWAY NODES, or NULL */
+    redisReply *status;         /* owned; the reply to KEYWAY STATUS, or NULL */
     unsigned proxies;
     struct kw_str users; /* that the proxies run client commands as, each terminated by NUL */
     unsigned unavailable_slots;
@@ -85,6 +89,9 @@ struct kw_cli_doctor {
 
 /* Returns a node's INFO text, which is borrowed, or "" if the node did not respond. */
 const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node);
+
+/* Returns true if the primary at `address` has replicas, and findings about their hosts report them all as down. */
+bool kw_cli_doctor_hosts_explain_replicas(const struct kw_cli_doctor *doctor, const char *address);
 
 /* Adds a finding. `subject` is usually an address. `detail` and `command`, the suggested fix, may be NULL. */
 void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,

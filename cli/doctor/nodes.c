@@ -43,6 +43,7 @@ static void check_persistence(struct kw_cli_doctor *doctor, unsigned node, const
     if (info_is(doctor, node, "aof_last_write_status", "err") ||
         info_is(doctor, node, "aof_last_bgrewrite_status", "err"))
         kw_cli_doctor_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "append-only file", "BGREWRITEAOF");
+    if (info_is(doctor, node, "loading", "1")) return; /* aof_enabled is 0 during the load */
     if (!at->topo->primary || at->shard == 0 || info_number(doctor, node, "aof_enabled") != 0) return;
     if (kw_redis_len(save) < 2)
         kw_cli_line_add(&doctor->skipped, "Persistence on %s, because CONFIG GET is denied on that node.",
@@ -332,6 +333,7 @@ static void probe_primaries(struct kw_cli_doctor *doctor) {
         int owner = pool->topology->owner[slot];
         if (owner < 0 || checked[owner] || pool->nodes[owner].link == NULL) continue;
         checked[owner] = true;
+        if (info_is(doctor, (unsigned)owner, "loading", "1")) continue;
         check_writes(doctor, &pool->nodes[owner], slot);
         check_scripts(doctor, &pool->nodes[owner], slot);
     }

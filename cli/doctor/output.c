@@ -17,9 +17,14 @@ enum { NAMED_MAX = 4 }; /* subjects listed in a sentence; the rest are only coun
 static const struct fault_texts {
     const char *code, *one, *several, *why;
 } fault_texts[KW_FAULTS] = {
-    [KW_FAULT_DOWN] = {"down", "", "",
-                       "Commands on keys in these slots fail. If a whole shard is down, restart its primary first, "
-                       "because it has the most recent data."},
+    [KW_FAULT_DOWN] =
+        {"down", "", "",
+         "Commands on keys in these slots fail. If all nodes of a shard have stopped, start its primary first, "
+         "because it has the most recent data."},
+    [KW_FAULT_HOST_DOWN] = {"host-down", "", "", "Keep the other hosts running until the cluster is healthy again."},
+    [KW_FAULT_HOST_DRAINED] = {"host-drained", "", "", "The other hosts carry its load until then."},
+    [KW_FAULT_LOADING] = {"loading", "is loading its data", "are loading their data",
+                          "A node serves no keys during the load. " KW_CLI_LOADING_ADVICE},
     [KW_FAULT_RESTORE] = {"restore-unfinished", "has not finished", "has not finished",
                           "The data is incomplete, and backups fail. If `keyway-cli restore` is no longer running, run "
                           "it again with the same backup."},

@@ -59,7 +59,9 @@ static void check_replica(struct kw_cli_doctor *doctor, unsigned node, const cha
         kw_redis_info_number(primary, "master_repl_offset") - kw_redis_info_number(info, "slave_repl_offset");
     const redisReply *known = kw_redis_find_map(doctor->nodes, "id", doctor->pool->nodes[node].topo->id);
     if (info[0] == '\0' || primary[0] == '\0') return;
-    if (kw_redis_info_number(info, "master_sync_in_progress") != 0 || kw_redis_info_number(info, "loading") != 0) {
+    /* A load has its own finding, and no replication is possible during one. */
+    if (kw_redis_info_is(info, "loading", "1") || kw_redis_info_is(primary, "loading", "1")) return;
+    if (kw_redis_info_number(info, "master_sync_in_progress") != 0) {
         kw_cli_doctor_add_node(doctor, KW_FAULT_FULL_SYNC, node, NULL, "INFO replication");
     } else if (kw_redis_info_is(info, "master_link_status", "down")) {
         kw_cli_doctor_add_node(doctor, KW_FAULT_NO_LINK, node, NULL, "INFO replication");
@@ -80,6 +82,7 @@ static void check_replicas(struct kw_cli_doctor *doctor, unsigned shard) {
         check_replica(doctor, (unsigned)replica, kw_cli_doctor_info(doctor, primary));
     }
     if (on_other_host && node->replica_count > 0) return;
+    if (node->replica_count == 0 && kw_cli_doctor_hosts_explain_replicas(doctor, node->addr)) return;
     kw_cli_doctor_add(doctor, node->replica_count == 0 ? KW_FAULT_NO_REPLICA : KW_FAULT_SAME_HOST, node->addr, NULL,
                       KW_CLI_TEXT("keyway-cli node add HOST:PORT --replica-of %s", node->addr));
 }

@@ -151,7 +151,26 @@ static bool reach_members(struct kw_cli_status *status, struct kw_cli_meta_link 
     return read_members(status, link, true);
 }
 
-static void check_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+bool kw_cli_status_host_explains(const redisReply *status, const char *address) {
+    KW_REDIS_FOREACH (host, kw_redis_map_get(status, "host_notices")) {
+        const redisReply *process = kw_redis_find_map(kw_redis_map_get(host, "processes"), "address", address);
+        if (strcmp(kw_redis_map_string(process, "state"), "down") == 0) return true;
+    }
+    return false;
+}
+
+/* A drained host degrades the cluster only once one of its processes has stopped. */
+static void add_host_notices(struct kw_cli_status *status) {
+    KW_REDIS_FOREACH (host, kw_redis_map_get(status->status, "host_notices")) {
+        const char *notice = kw_redis_map_string(host, "notice");
+        if (kw_redis_map_int(host, "processes_down", 0) > 0)
+            kw_cli_line_add(&status->reasons, "%s", notice);
+        else
+            json_array_append_new(status->warnings, kw_json_text(notice));
+    }
+}
+
+static void check_members(struct kw_cli_status *status, struct kw_cli_meta_link *link, bool by_host) {
     KW_ASSERT(status->status != NULL);
     const redisReply *members = kw_redis_map_get(status->status, "members");
     bool checked = reach_members(status, link);
@@ -161,6 +180,7 @@ static void check_members(struct kw_cli_status *status, struct kw_cli_meta_link 
         struct kw_cli_meta_view *member = &status->members[i];
         long long id = kw_redis_map_int(map, "id", 0);
         if (!checked) (void)snprintf(member->error, sizeof(member->error), "not checked: no route from this host");
+        if (by_host && kw_cli_status_host_explains(status->status, address)) continue;
         if (checked && !member->reachable)
             kw_cli_line_add(&status->reasons, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
         else if (kw_redis_map_int(map, "voter", 1) == 0)
@@ -191,7 +211,10 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
         replica_up = true;
         stale = kw_cli_node_is_out_of_sync(node) && kw_redis_len(kw_redis_map_get(shard, "in_sync")) == 0;
     }
-    if (strcmp(kw_redis_map_string(primary, "lease"), "waiting") == 0) {
+    const char *loading = kw_redis_map_string(primary, "loading");
+    if (loading[0] != '\0') {
+        kw_str_printf(out, "is loading its data (%s). " KW_CLI_LOADING_ADVICE, loading);
+    } else if (strcmp(kw_redis_map_string(primary, "lease"), "waiting") == 0) {
         kw_str_append_text(
             out,
             "has restarted. It has no lease until it has loaded its data, and the metadata leader has "
@@ -246,7 +269,15 @@ static void check_cluster(struct kw_cli_status *status) {
     KW_REDIS_FOREACH (node, status->nodes) {
         const char *role = kw_redis_map_string(node, "role");
         const char *address = kw_redis_map_string(node, "address");
-        if (kw_redis_map_int(node, "busy", 0) == 1)
+        const char *loading = kw_redis_map_string(node, "loading");
+        bool is_reported_as_shard =
+            loading[0] != '\0' &&
+            kw_redis_map_int(kw_redis_find_map(status->shards, "address", address), "down", 0) != 0;
+        if (is_reported_as_shard || kw_cli_status_host_explains(status->status, address)) continue;
+        if (loading[0] != '\0')
+            kw_cli_line_add(&status->reasons, "Redis %s %s is loading its data (%s). " KW_CLI_LOADING_ADVICE, role,
+                            address, loading);
+        else if (kw_redis_map_int(node, "busy", 0) == 1)
             kw_cli_line_add(&status->reasons, "Redis %s %s is busy. " KW_CLI_BUSY_ADVICE, role, address);
         else if (kw_redis_map_int(node, "failed", 0) != 0)
             kw_cli_line_add(&status->reasons, "Redis %s %s has failed.", role, address);
@@ -258,24 +289,30 @@ static void check_cluster(struct kw_cli_status *status) {
 static void check_proxies(struct kw_cli_status *status) {
     KW_REDIS_FOREACH (proxy, status->proxies) {
         long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
+        if (kw_cli_status_host_explains(status->status, kw_redis_map_string(proxy, "address"))) continue;
         if (idle_ms >= PROXY_UNRESPONSIVE_MS)
             kw_cli_line_add(&status->reasons, "Proxy %s has not contacted the metadata service for %llds.",
                             kw_redis_map_string(proxy, "address"), idle_ms / 1000);
     }
 }
 
-void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+static void fetch_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (reply == NULL) reply = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
     *status =
         (struct kw_cli_status){.reached = reply != NULL, .error = link->error, .status = kw_cli_meta_keep(link, reply)};
     status->unavailable_slots = kw_redis_map_int(reply, "unavailable_slots", 0);
-    if (status->reached) check_members(status, link);
+}
+
+void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+    fetch_status(status, link);
+    if (status->reached) check_members(status, link, false);
 }
 
 void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
-    kw_cli_status_read_members(status, link);
+    fetch_status(status, link);
     if (!status->reached) return;
+    check_members(status, link, true);
     status->proxies = fetch_list(status, link, "PROXIES");
     add_problems(status, "problems");
     check_proxies(status);
@@ -283,7 +320,7 @@ void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta
 
 /* Fetches and evaluates the status. Overwrites `status`. Free its contents with kw_cli_status_deinit. */
 static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
-    kw_cli_status_read_members(status, link);
+    fetch_status(status, link);
     status->warnings = json_array();
     KW_REDIS_FOREACH (warning, kw_redis_map_get(status->status, "warnings"))
         json_array_append_new(status->warnings, kw_json_text(kw_redis_string(warning)));
@@ -292,11 +329,14 @@ static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *l
         if (link->absent || link->code != KW_EINVALID) read_proxy(status, &link->target);
         return;
     }
+    status->hosts = fetch_list(status, link, "HOSTS");
     status->shards = fetch_list(status, link, "SHARDS");
     status->nodes = fetch_list(status, link, "NODES");
     status->proxies = fetch_list(status, link, "PROXIES");
     status->operations = fetch_list(status, link, "OPS");
     add_down_shards(status);
+    add_host_notices(status);
+    check_members(status, link, true);
     add_problems(status, "shard_problems");
     add_problems(status, "failed_safety_steps");
     add_problems(status, "problems");
@@ -305,8 +345,8 @@ static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *l
 }
 
 void kw_cli_status_deinit(struct kw_cli_status *status) {
-    redisReply *replies[] = {status->status,  status->shards,     status->nodes,
-                             status->proxies, status->operations, status->proxy_info};
+    redisReply *replies[] = {status->status,     status->shards,     status->nodes, status->proxies,
+                             status->operations, status->proxy_info, status->hosts};
     for (size_t i = 0; i < KW_ARRAY_LEN(replies); i++) freeReplyObject(replies[i]);
     kw_str_deinit(&status->reasons);
     json_decref(status->warnings);
@@ -348,6 +388,7 @@ static void ranges_print(const redisReply *ranges, struct kw_str *out) {
 }
 
 static const char *node_state_name(const redisReply *node) {
+    if (kw_redis_map_string(node, "loading")[0] != '\0') return "loading";
     if (kw_redis_map_int(node, "busy", 0) == 1) return "busy";
     if (kw_redis_map_int(node, "failed", 0) != 0) return "failed";
     long long reachable = kw_redis_map_int(node, "reachable", -1);
@@ -434,6 +475,7 @@ void kw_cli_status_proxies_print(const redisReply *proxies, struct kw_str *out) 
     KW_REDIS_FOREACH (proxy, proxies) {
         long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
         const char *state = kw_redis_map_int(proxy, "draining", 0) ? "draining" : "serving";
+        if (idle_ms >= PROXY_UNRESPONSIVE_MS) state = "unreachable";
         const char *seen = idle_ms < 0 ? "?" : KW_CLI_TEXT("%lld.%llds ago", idle_ms / 1000, idle_ms % 1000 / 100);
         KW_CLI_ROW(&table, kw_redis_map_string(proxy, "address"), state, kw_redis_map_string(proxy, "version"),
                    KW_CLI_NUMBER(kw_redis_map_int(proxy, "workers", 0)),
@@ -441,6 +483,32 @@ void kw_cli_status_proxies_print(const redisReply *proxies, struct kw_str *out) 
     }
     if (table.cells == 0) kw_str_append_text(out, "No proxies are registered.\n");
     kw_cli_table_section(&table, "", out);
+}
+
+/* Appends the ports of a host's processes with this role, as in ":6379 :6380 (down)". */
+static void ports_print(const redisReply *host, const char *role, struct kw_str *out) {
+    KW_REDIS_FOREACH (process, kw_redis_map_get(host, "processes")) {
+        const char *colon = strrchr(kw_redis_map_string(process, "address"), ':');
+        const char *state = kw_redis_map_string(process, "state");
+        if (colon == NULL || strcmp(kw_redis_map_string(process, "role"), role) != 0) continue;
+        kw_str_printf(out, "%s%s", out->len > 0 ? " " : "", colon);
+        if (strcmp(state, "up") != 0 && strcmp(kw_redis_map_string(host, "state"), "down") != 0)
+            kw_str_printf(out, " (%s)", state);
+    }
+}
+
+static void hosts_print(const redisReply *hosts, struct kw_str *out) {
+    static const char *const roles[] = {"primary", "replica", "metadata", "proxy"};
+    struct kw_cli_table table = {.titles = {"HOST", "STATE", "PRIMARIES", "REPLICAS", "METADATA", "PROXY"}};
+    if (kw_redis_len(hosts) < 2) return;
+    KW_REDIS_FOREACH (host, hosts) {
+        struct kw_str ports[KW_ARRAY_LEN(roles)] = {0};
+        for (size_t i = 0; i < KW_ARRAY_LEN(roles); i++) ports_print(host, roles[i], &ports[i]);
+        KW_CLI_ROW(&table, kw_redis_map_string(host, "host"), kw_redis_map_string(host, "state"), ports[0].data,
+                   ports[1].data, ports[2].data, ports[3].data);
+        for (size_t i = 0; i < KW_ARRAY_LEN(roles); i++) kw_str_deinit(&ports[i]);
+    }
+    kw_cli_table_section(&table, "\nHOSTS\n", out);
 }
 
 static void operations_print(const redisReply *operations, struct kw_str *out) {
@@ -519,6 +587,7 @@ static void status_print(const struct kw_cli_status *status, struct kw_str *out)
         return;
     }
     summary_print(status, out);
+    hosts_print(status->hosts, out);
     if (kw_redis_len(status->shards) + kw_redis_len(status->nodes) > 0) {
         kw_str_append_text(out, "\nSHARDS\n");
         kw_cli_status_shards_print(status->shards, status->nodes, out);
@@ -551,6 +620,15 @@ json_t *kw_cli_status_members_json(const struct kw_cli_status *status) {
     return array;
 }
 
+static json_t *hosts_json(const redisReply *hosts) {
+    json_t *array = json_array();
+    KW_REDIS_FOREACH (host, hosts) {
+        json_t *processes = kw_cli_json_maps(kw_redis_map_get(host, "processes"));
+        json_array_append_new(array, kw_cli_json_add(kw_cli_json_map(host), "{so}", "processes", processes));
+    }
+    return array;
+}
+
 static json_t *status_json(const struct kw_cli_status *status) {
     json_t *object =
         json_pack("{ss so}", "state", cluster_state_name(status), "reasons", kw_cli_json_lines(&status->reasons));
@@ -559,6 +637,8 @@ static json_t *status_json(const struct kw_cli_status *status) {
     if (status->proxy_info != NULL) return proxy_view_json(status, object);
     json_t *metadata = kw_cli_json_map(status->status);
     json_object_del(metadata, "members");
+    json_object_del(metadata, "host_notices");
+    kw_cli_json_add(object, "{so}", "hosts", hosts_json(status->hosts));
     kw_cli_json_add(object, "{so so}", "metadata", metadata, "members", kw_cli_status_members_json(status));
     return kw_cli_json_add(object, "{so so so so}", "shards", kw_cli_json_maps(status->shards), "nodes",
                            kw_cli_json_maps(status->nodes), "proxies", kw_cli_json_maps(status->proxies), "operations",

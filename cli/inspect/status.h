@@ -7,6 +7,8 @@
 #include "base/str.h"
 #include "cli/connect/meta_link.h"
 
+#define KW_CLI_LOADING_ADVICE "Wait for it to finish. Interrupting it starts the load over."
+
 enum { KW_CLI_STATUS_MEMBERS_MAX = 16 };
 
 struct kw_cli_status {
@@ -17,6 +19,7 @@ struct kw_cli_status {
     redisReply *nodes;
     redisReply *proxies;
     redisReply *operations;
+    redisReply *hosts;
     struct kw_cli_meta_view members[KW_CLI_STATUS_MEMBERS_MAX]; /* in the order of `members` in status */
     redisReply *proxy_info;                                     /* owned; if set, it replaces all other replies */
     json_t *warnings;                                           /* owned; an array of strings, or NULL */
@@ -25,10 +28,14 @@ struct kw_cli_status {
     struct kw_str reasons; /* owned; why the cluster is degraded, one per line */
 };
 
-/* These overwrite `status` with that of the metadata nodes, or of those and the proxies. */
+/* These overwrite `status` with that of the metadata nodes, or of those and the proxies. The second gives no reasons
+ * for processes that `host_notices` explains. */
 void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link);
 void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link);
 void kw_cli_status_deinit(struct kw_cli_status *status);
+
+/* Returns true if one of the `host_notices` in a reply to KEYWAY STATUS reports the process at `address` as down. */
+bool kw_cli_status_host_explains(const redisReply *status, const char *address);
 
 /* These format the metadata nodes, the shards or the proxies. */
 json_t *kw_cli_status_members_json(const struct kw_cli_status *status); /* returns a new reference */

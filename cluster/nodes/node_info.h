@@ -37,6 +37,16 @@ struct kw_node_stall {
     long long offset, ago_ms;
 };
 
+/* The progress of a node that is loading its data. */
+struct kw_node_load {
+    long long total_bytes; /* 0 if unknown, as in a diskless sync */
+    long long percent, left_s;
+};
+
+struct kw_node_lookups {
+    long long hits, misses;
+};
+
 struct kw_node_info {
     char run_id[KW_RUN_ID_LEN + 1];
     char replid[KW_RUN_ID_LEN + 1];  /* replication ID that `offset` refers to */
@@ -64,8 +74,8 @@ struct kw_node_info {
     long long aof_size, aof_base_size, aof_buffer; /* AOF bytes: total, base snapshot, and buffered */
     long long time_us;                             /* the node's Unix time */
     long long keys;                                /* in database 0, the only one in a cluster */
-    long long evicted_keys, expired_keys;          /* since the node started, as are the next two */
-    long long hits, misses;                        /* key lookups */
+    long long evicted_keys, expired_keys;          /* since the node started, as are the lookups */
+    struct kw_node_lookups lookups;                /* of keys */
     bool has_module;                               /* keyway.so is loaded, in this release's version */
     bool never_evicts;                             /* maxmemory-policy is noeviction */
     bool used_sync; /* a linked replica has fallen back from PSYNC to SYNC, so its offset is wrong */
@@ -77,6 +87,7 @@ struct kw_node_info {
     long long awaits_replicas;                /* 1 if a client, such as a transaction, has just sent WAIT */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
     struct kw_node_stall stall;
+    struct kw_node_load load;
     long long families_serial; /* identifies the key families that it stores; see module/families.c */
     struct kw_node_order order;
     long long taken_window; /* the window_id of a completed handover, or 0; see module/migration_guards.c */

@@ -1,10 +1,32 @@
 /* The figures about a Redis node that KEYWAY NODES and the status pages share. Thread-safe. */
 #pragma once
 
+#include <stdio.h>
+
 #include "base/str.h"
 #include "cluster/nodes/node_info.h"
 
-enum { KW_NODE_USAGE_FIELDS = 6 };
+struct kw_node_progress {
+    char text[64];
+};
+
+/* Returns text like "42%, about 3 min left". It is empty if `info` is NULL, or the node is not loading its data. */
+static inline struct kw_node_progress kw_node_usage_loading(const struct kw_node_info *info) {
+    struct kw_node_progress progress = {""};
+    if (!info || !info->loading) return progress;
+    if (info->load.total_bytes <= 0) return (struct kw_node_progress){"progress unknown"};
+    /* The server's estimate is meaningless until it has read some data. */
+    if (info->load.percent <= 0) return (struct kw_node_progress){"0%"};
+    long long left_s = info->load.left_s > 0 ? info->load.left_s : 1;
+    if (left_s < 120)
+        (void)snprintf(progress.text, sizeof(progress.text), "%lld%%, about %llds left", info->load.percent, left_s);
+    else
+        (void)snprintf(progress.text, sizeof(progress.text), "%lld%%, about %lld min left", info->load.percent,
+                       left_s / 60);
+    return progress;
+}
+
+enum { KW_NODE_USAGE_FIELDS = 7 };
 
 /* Appends that many map entries. If `info` is NULL, the numbers are -1. */
 static inline void kw_node_usage_print(const struct kw_node_info *info, struct kw_str *out) {
@@ -14,4 +36,5 @@ static inline void kw_node_usage_print(const struct kw_node_info *info, struct k
     kw_str_resp_named_int(out, "evicted_keys", info ? info->evicted_keys : -1);
     kw_str_resp_named_text(out, "server", !info ? "" : info->valkey[0] ? "Valkey" : "Redis");
     kw_str_resp_named_text(out, "version", !info ? "" : info->valkey[0] ? info->valkey : info->redis);
+    kw_str_resp_named_text(out, "loading", kw_node_usage_loading(info).text);
 }

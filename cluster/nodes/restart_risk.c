@@ -48,6 +48,8 @@ static bool skips_transactions(const char *info, const redisReply *user) {
 }
 
 const char *kw_restart_risk(const char *info, const redisReply *default_user) {
+    /* A server reports its append-only file as disabled while it loads that file. */
+    if (kw_redis_info_is(info, "loading", "1")) return NULL;
     if (kw_redis_info_is(info, "keyway_appendonly_unsaved", "1"))
         return "Its 'appendonly' setting was changed only at runtime, so it would load outdated data or none. Make "
                "the same change in its configuration file, or undo it.";

@@ -149,6 +149,7 @@ static void execute_step(struct kw_failover *failover, const struct kw_failover_
     switch (next->action) {
     case KW_DO_NOTHING: break;
     case KW_DO_ALARM:
+        memcpy(failover->alarm_id, node->id, sizeof(failover->alarm_id));
         kw_str_clear(&failover->alarm);
         kw_str_printf(&failover->alarm, "Failover is blocked for %s: %s", kw_failover_node_name(node), next->why);
         kw_warning_ongoing(
@@ -283,5 +284,9 @@ void kw_failover_report_canceled_handover(struct kw_failover *failover, const ch
 }
 
 const char *kw_failover_alarm(const struct kw_failover *failover) {
-    return failover && failover->is_leader && failover->alarm.len ? failover->alarm.data : NULL;
+    if (!failover || !failover->is_leader || failover->alarm.len == 0) return NULL;
+    /* A primary that is loading its data needs only time, so the status shows its progress instead. */
+    const struct kw_probe *probe = kw_failover_probe(failover, failover->alarm_id);
+    bool is_loading = probe && probe->health == KW_HEALTH_UP && probe->info_ms && probe->info.loading;
+    return is_loading ? NULL : failover->alarm.data;
 }

@@ -89,10 +89,11 @@ struct kw_failover {
     uint64_t ended_ms;  /* when a role or the leader last changed; earlier INFO may have old roles */
     unsigned bump_turn; /* selects the next node that helps to break a tie of epochs */
     LIST_HEAD(, kw_failover_waiter) waiters;
-    const char *cancel_reason; /* static; why the last operation was canceled */
-    struct kw_str alarm;       /* owned; empty if there is none */
-    struct kw_str step_error;  /* owned; the running operation's last error reply, or empty */
-    uint64_t step_error_ms;    /* when the first one arrived */
+    const char *cancel_reason;         /* static; why the last operation was canceled */
+    struct kw_str alarm;               /* owned; empty if there is none */
+    char alarm_id[KW_TOPO_ID_LEN + 1]; /* the node that it is about */
+    struct kw_str step_error;          /* owned; the running operation's last error reply, or empty */
+    uint64_t step_error_ms;            /* when the first one arrived */
     uint64_t leader_since_ms;
     bool saving_sets;       /* a change of the in-sync sets is in flight */
     bool confirming_grants; /* so is the quorum read that precedes grants */

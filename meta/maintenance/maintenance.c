@@ -151,7 +151,7 @@ static void advance(struct kw_maintained_node *node) {
         kw_maintenance_begin_mode_change(node, mode);
     } else if (kw_maintenance_needs_stored(node, probe, now_ms)) {
         kw_maintenance_begin_stored(node, probe);
-    } else if (node->slot >= 0 && now_ms >= node->process.probe_due_ms) {
+    } else if (node->slot >= 0 && !probe->info.loading && now_ms >= node->process.probe_due_ms) {
         kw_maintenance_begin_probe(node);
     }
 }

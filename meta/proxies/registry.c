@@ -18,7 +18,7 @@
 #include "raft/pages/bytes.h"
 
 enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
-enum { LATE_MS = 1500 };
+enum { LATE_MS = 1500, UNRESPONSIVE_MS = 3000 };
 
 struct proxy_state {
     struct kw_table_node node;
@@ -146,6 +146,13 @@ static void handle_proxy_alive(struct kw_api_call *call) {
 static long long number_of(struct kw_arg token) {
     long long value;
     return kw_arg_int(&token, &value) ? value : 0;
+}
+
+enum kw_health kw_api_proxy_health(const struct kw_api *api, const struct kw_ptable_item *proxy) {
+    const struct proxy_state *state = api->leading ? state_find(api, proxy->key, proxy->key_len) : NULL;
+    if (!state) return KW_HEALTH_UNKNOWN;
+    if (kw_clock_loop_ms(api->loop) - state->at_ms >= UNRESPONSIVE_MS) return KW_HEALTH_UNRESPONSIVE;
+    return state->registered ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
 }
 
 unsigned kw_api_proxies_durable(const struct kw_api *api) {

@@ -1,6 +1,7 @@
 /* The leader's view of the registered proxies. Runs on the loop's thread. */
 #pragma once
 
+#include "cluster/nodes/node_info.h"
 #include "meta/api/call.h"
 
 /* The versioned events that a proxy acknowledges. */
@@ -16,6 +17,9 @@ kw_api_handler kw_api_proxies;
 bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack);
 /* Returns true if every responsive proxy has acknowledged that version. A script flush waits for slower ones too. */
 bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version);
+/* Returns whether the proxy with this record keeps reporting. It is unknown on a follower, and just after an election.
+ */
+enum kw_health kw_api_proxy_health(const struct kw_api *api, const struct kw_ptable_item *proxy);
 /* Returns the highest 'durable' level of any registered proxy or its key families. */
 unsigned kw_api_proxies_durable(const struct kw_api *api);
 

@@ -73,11 +73,12 @@ void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_expo
 }
 
 /* A shard whose primary is down is reported as down instead. */
-void kw_api_unprotected_shards(const struct kw_api *api, struct kw_api_list *list) {
+void kw_api_unprotected_shards(const struct kw_api *api, const struct kw_hosts *hosts, struct kw_api_list *list) {
     const struct kw_map *map = kw_api_slot_map(api);
     unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(api));
     for (unsigned i = 0; i < map->node_count; i++) {
         if (!map->nodes[i].primary || kw_failover_is_unavailable(api->failover, map->nodes[i].id)) continue;
+        if (kw_hosts_explain_replicas(hosts, i)) continue;
         struct kw_api_exposure exposure = kw_api_exposure(api, i);
         struct kw_str text = {0};
         if (exposure.blocked && kw_map_owns_slots(map, (int)i)) {

@@ -5,6 +5,7 @@
 #pragma once
 
 #include "meta/api/call.h"
+#include "meta/status/hosts.h"
 
 /* Returns the last replication offset that a node reported, or -1 if it is unknown or the node is down. */
 long long kw_api_offset(const struct kw_api *api, const struct kw_map_node *node);
@@ -29,4 +30,4 @@ struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primar
 void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_exposure *exposure, struct kw_str *out);
 
 /* Appends a message for each shard that could not fail over safely. */
-void kw_api_unprotected_shards(const struct kw_api *api, struct kw_api_list *list);
+void kw_api_unprotected_shards(const struct kw_api *api, const struct kw_hosts *hosts, struct kw_api_list *list);

@@ -61,14 +61,15 @@ static void write_failovers(const struct kw_meta_state *state, struct kw_exposit
 }
 
 /* An unknown value has no sample. */
-static void write_exposure(const struct kw_api *api, struct kw_exposition *e) {
-    enum { REPLICAS, IN_SYNC, LOSS, AGE, FAMILIES };
+static void write_exposure(const struct kw_api *api, const struct kw_hosts *hosts, struct kw_exposition *e) {
+    enum { REPLICAS, IN_SYNC, LOSS, AGE, HOSTS_DOWN, FAMILIES };
     /* clang-format off */
     static const char *const families[FAMILIES][2] = {
         {"keyway_meta_shard_replicas", "Replicas of the shard, in any state."},
         {"keyway_meta_shard_in_sync_replicas", "Replicas in the shard's in-sync set. Absent if Redis Cluster handles failover."},
         {"keyway_meta_shard_failover_loss_bytes", "Writes that a crash of the primary would lose now: the lag of the best in-sync replica."},
         {"keyway_meta_shard_replica_age_seconds", "While the in-sync set is empty, the age of the best reachable replica's data."},
+        {"keyway_meta_shard_replica_hosts_down", "1 if every replica of the shard is down, on a host that is down or drained, otherwise 0."},
     };
     /* clang-format on */
     const struct kw_map *map = kw_api_slot_map(api);
@@ -83,6 +84,7 @@ static void write_exposure(const struct kw_api *api, struct kw_exposition *e) {
                 [IN_SYNC] = shard.in_sync,
                 [LOSS] = shard.loss_bytes,
                 [AGE] = shard.stale_ms < 0 ? -1 : shard.stale_ms / 1000,
+                [HOSTS_DOWN] = kw_hosts_explain_replicas(hosts, i),
             };
             if (values[family] < 0) continue;
             kw_expose_label_number(e, "shard", shard_ids[i]);
@@ -106,6 +108,7 @@ void kw_api_metrics(void *ctx, struct kw_exposition *e) {
     const struct kw_map *map = kw_meta_state_map(state);
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(api->raft_node, &stats);
+    struct kw_hosts *hosts = kw_hosts_new(api);
     /* clang-format off */
     const struct kw_metric rows[] = {
         {"keyway_meta_is_leader", KW_GAUGE, stats.role == KW_ROLE_LEADER, "1 if this node is the leader, otherwise 0."},
@@ -141,12 +144,14 @@ void kw_api_metrics(void *ctx, struct kw_exposition *e) {
         {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_outgrown_shards(api, NULL), "Shards that store a learned key family and are filling up faster than the others."},
         {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
-        {"keyway_meta_warnings", KW_GAUGE, count_and_free(kw_api_warnings(api)), "Active warnings, as listed by keyway-cli status."},
+        {"keyway_meta_warnings", KW_GAUGE, count_and_free(kw_api_warnings(api, hosts)), "Active warnings, as listed by keyway-cli status."},
     };
     /* clang-format on */
     kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
     write_failovers(state, e);
-    write_exposure(api, e);
+    write_exposure(api, hosts, e);
+    kw_hosts_write_metrics(hosts, e);
+    kw_hosts_free(hosts);
     write_backup_age(api, e);
     kw_quota_metrics(api, e);
     kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,

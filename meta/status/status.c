@@ -75,11 +75,11 @@ static void add_restart_risks(const struct kw_api *api, struct kw_api_list *list
 }
 
 /* Writes what keeps shards from accepting writes, restarting or failing over safely. */
-static void write_shard_problems(struct kw_api_call *call) {
+static void write_shard_problems(struct kw_api_call *call, const struct kw_hosts *hosts) {
     struct kw_api_list list = {0};
     kw_api_node_problems(call->api, KW_PROBLEM_WRITES, KW_PROBLEM_WRITES, &list);
     add_restart_risks(call->api, &list);
-    kw_api_unprotected_shards(call->api, &list);
+    kw_api_unprotected_shards(call->api, hosts, &list);
     kw_api_list_write(&list, call->out);
 }
 
@@ -112,7 +112,7 @@ static void status_cluster(struct kw_api_call *call) {
 void kw_api_status(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 25);
+    kw_str_resp_map(call->out, call->resp, 26);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_str_resp_named_text(call->out, "role",
                            kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -133,13 +133,17 @@ void kw_api_status(struct kw_api_call *call) {
     problems.count = kw_failover_problems(call->api->failover, &problems.items);
     add_durability_problems(call->api, &problems);
     kw_api_list_write(&problems, call->out);
+    struct kw_hosts *hosts = kw_hosts_new(call->api);
+    kw_str_resp_text(call->out, "host_notices");
+    kw_hosts_write_notices(hosts, call);
     kw_str_resp_text(call->out, "shard_problems");
-    write_shard_problems(call);
+    write_shard_problems(call, hosts);
     kw_str_resp_text(call->out, "failed_safety_steps");
     struct kw_api_list failed_steps = kw_api_failed_safety_steps(call->api);
     kw_api_list_write(&failed_steps, call->out);
     kw_str_resp_text(call->out, "warnings");
-    struct kw_api_list warnings = kw_api_warnings(call->api);
+    struct kw_api_list warnings = kw_api_warnings(call->api, hosts);
+    kw_hosts_free(hosts);
     kw_api_list_write(&warnings, call->out);
     kw_str_resp_named_text(call->out, "culprit", kw_api_culprit(call->api));
     kw_str_resp_text(call->out, "members");
@@ -185,6 +189,7 @@ void kw_api_ops(struct kw_api_call *call) {
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
+    {"keyway|hosts", 2, KW_API_READ, 0, kw_hosts_reply, 0, "", "List the hosts, with their state and their processes."},
     {"keyway|ops", -2, KW_API_READ, 0, kw_api_ops, 0, "[ENDED]", "List the running operations. ENDED returns the result of the last slot migration instead."},
     {"keyway|problems", 2, KW_API_READ, 0, handle_problems, 0, "", "List the maintenance steps that Redis nodes keep rejecting. Only the leader knows them."},
     {"keyway|status", 2, KW_API_READ, 0, kw_api_status, 0, "", "Return this node's role, the members of the service, cluster totals and warnings."},

@@ -4,6 +4,7 @@
 #include "base/metrics/exposition.h"
 #include "meta/api/call.h"
 #include "meta/maintenance/maintenance.h"
+#include "meta/status/hosts.h"
 
 /* ---- status.c */
 kw_api_handler kw_api_status, kw_api_ops;
@@ -16,8 +17,8 @@ void kw_api_members(const struct kw_raft_node_stats *stats, struct kw_str *out, 
 kw_api_handler kw_api_shards, kw_api_nodes;
 
 /* ---- warnings.c */
-/* Returns the warnings about the whole cluster. The caller frees the list. */
-struct kw_api_list kw_api_warnings(const struct kw_api *api);
+/* Returns the warnings about the cluster that no host's notice covers. The caller frees the list. */
+struct kw_api_list kw_api_warnings(const struct kw_api *api, const struct kw_hosts *hosts);
 /* Returns a message for each safety step of the module or the leader that has failed. The caller frees the list. */
 struct kw_api_list kw_api_failed_safety_steps(const struct kw_api *api);
 /* Writes an array of short warnings about one shard, given the index of its primary. */

@@ -75,7 +75,7 @@ static void handle_overview(struct kw_api_call *call) {
         kw_api_handler *put;
     } parts[] = {{"status", kw_api_status},   {"shards", kw_api_shards}, {"operations", kw_api_ops},
                  {"proxies", kw_api_proxies}, {"locks", put_locks},      {"events", put_events},
-                 {"memory", put_memory}};
+                 {"memory", put_memory},      {"hosts", kw_hosts_reply}};
     kw_str_resp_map(call->out, call->resp, KW_ARRAY_LEN(parts));
     for (size_t i = 0; i < KW_ARRAY_LEN(parts); i++) {
         kw_str_resp_text(call->out, parts[i].name);
@@ -160,7 +160,7 @@ static void on_close(struct kw_api *api) {
 static const struct kw_api_command commands[] = {
     {"keyway|metrics", 2, KW_API_LOCAL, 0, handle_metrics, 0, "", "Return this node's metrics in the Prometheus text format."},
     {"keyway|memoryscan", 3, KW_API_WRITE, 0, handle_memory_scan, 0, "<json>", "Store the result of `keyway-cli memory` for the status page."},
-    {"keyway|overview", 2, KW_API_LOCAL, 0, handle_overview, 0, "", "Return this node's data for the status page: STATUS, SHARDS, OPS, PROXIES, the locks with the most waiters and the latest events."},
+    {"keyway|overview", 2, KW_API_LOCAL, 0, handle_overview, 0, "", "Return this node's data for the status page: STATUS, SHARDS, OPS, PROXIES, HOSTS, the locks with the most waiters and the latest events."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_site_feature = {

@@ -118,10 +118,11 @@ static void check_replica(struct findings *all, unsigned node, const struct kw_p
         add(all, probe->info.diverged ? DIVERGED : STUCK, node);
         return;
     }
-    if (sync > KW_SYNC_OUT || !is_up(probe) || !is_up(primary)) return;
+    if (sync > KW_SYNC_OUT || !is_up(probe) || !is_up(primary) || primary->info.loading) return;
+    if (probe->info.loading && !probe->info.syncing) return; /* KEYWAY NODES reports its progress */
     if (!kw_node_info_is_replica(&probe->info)) {
         add(all, NOT_REPLICATING, node);
-    } else if (probe->info.syncing || probe->info.loading) {
+    } else if (probe->info.syncing) {
         add(all, SYNCING, node);
     } else if (strcmp(probe->info.link, "up") != 0) {
         add(all, NO_LINK, node);
@@ -153,7 +154,9 @@ static void check_shard(struct findings *all, unsigned shard) {
     if (is_up(primary) && primary->info.parked_slots > 0) add(all, PARKED, shard);
     if (replicas == 0) add(all, NO_REPLICA, shard);
     if (replicas > 0 && down == replicas) add(all, NO_REACHABLE_REPLICA, shard);
-    if (is_up(primary) && !primary->info.aof_enabled && primary->save_points < 0) add(all, NO_PERSISTENCE, shard);
+    /* A server reports its append-only file as disabled while it loads that file. */
+    if (is_up(primary) && !primary->info.loading && !primary->info.aof_enabled && primary->save_points < 0)
+        add(all, NO_PERSISTENCE, shard);
 }
 
 static struct findings findings_of(const struct kw_api *api) {
@@ -168,6 +171,18 @@ static void check_all_shards(struct findings *all) {
         if (slots[i] > 0) check_shard(all, i);
     }
     kw_free(slots);
+}
+
+/* Drops the findings that a host's notice already reports. */
+static void drop_explained(struct findings *all, const struct kw_hosts *hosts) {
+    size_t kept = 0;
+    for (size_t i = 0; i < all->count; i++) {
+        struct finding finding = all->list[i];
+        if (finding.fault == ABSENT_PRIMARY && kw_hosts_explain_node(hosts, finding.node)) continue;
+        if (finding.fault == NO_REACHABLE_REPLICA && kw_hosts_explain_replicas(hosts, finding.node)) continue;
+        all->list[kept++] = finding;
+    }
+    all->count = kept;
 }
 
 /* ---- messages */
@@ -288,10 +303,11 @@ struct kw_api_list kw_api_failed_safety_steps(const struct kw_api *api) {
     return list;
 }
 
-struct kw_api_list kw_api_warnings(const struct kw_api *api) {
+struct kw_api_list kw_api_warnings(const struct kw_api *api, const struct kw_hosts *hosts) {
     struct findings all = findings_of(api);
     struct kw_api_list list = {0};
     check_all_shards(&all);
+    drop_explained(&all, hosts);
     if (kw_api_culprit(api)[0]) kw_api_list_printf(&list, "%s", kw_api_culprit(api));
     warn_failover_paused(&list, api);
     warn_operations(&list, api);

@@ -149,8 +149,8 @@ static long long node_value(const struct kw_snapshot *snapshot, unsigned node, e
     case LAG: return kw_snapshot_lag(snapshot, node);
     case EVICTED: return info ? info->evicted_keys : -1;
     case EXPIRED: return info ? info->expired_keys : -1;
-    case HITS: return info ? info->hits : -1;
-    case MISSES: return info ? info->misses : -1;
+    case HITS: return info ? info->lookups.hits : -1;
+    case MISSES: return info ? info->lookups.misses : -1;
     }
     return -1;
 }

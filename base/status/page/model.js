@@ -14,7 +14,7 @@ export const byAddress = (a, b) => a.address.localeCompare(b.address, "en", { nu
 // A color follows the shard ID, so it is stable too.
 function readCluster(cluster, serviceShards, previousNodes) {
   const down = new Set(serviceShards.filter((shard) => shard.down).map((shard) => shard.primary));
-  const nodes = cluster.nodes.map((node) => ({ ...node, up: !node.failed && node.reachable !== 0 && !down.has(node.id) }));
+  const nodes = cluster.nodes.map((node) => ({ ...node, up: !node.failed && node.reachable !== 0 && !node.loading && !down.has(node.id) }));
   // A node does not report its figures while it runs a script.
   for (const node of nodes.filter(({ up, memory }) => up && memory < 0)) {
     const previous = previousNodes.find(({ id }) => id === node.id) ?? node;
@@ -91,27 +91,36 @@ function findProblems({ unready, service, nodes, served, advice, reports }) {
   const culprit = !service?.status.culprit && highest([...reports], "warning_priority")[0]?.warning;
   const advised = advice.find((row) => row.state === "advised" && row.per_second > 0);
   const named = (list) => list.slice(0, 5).map((node) => node.address).join(", ") + (list.length > 5 ? " …" : "");
-  const down = nodes.filter((node) => node.failed || node.reachable === 0);
-  const unlinked = nodes.filter((node) => node.up && node.linked === 0);
+  // A host's notice replaces the messages about its stopped processes, but never the one about unavailable slots.
+  const hosts = service?.status.host_notices ?? [];
+  const explained = new Set(hosts.flatMap((host) => host.processes).filter(({ state }) => state === "down").map(({ address }) => address));
+  const notices = (state, tone) => hosts.filter((host) => host.state === state).map((host) => [tone, host.notice]);
+  const down = nodes.filter((node) => (node.failed || node.reachable === 0) && !node.loading && !explained.has(node.address));
+  const absent = service?.status.members.filter((member) => isAbsent(member) && !explained.has(member.address));
+  const unlinked = nodes.filter((node) => node.up && node.linked === 0 && !node.shard?.primary.loading);
   return [
     unready && ["bad", `Not ready: ${unready}.`],
     nodes.length && served < SLOTS && ["bad", `No working primary for ${counted(SLOTS - served, "slot")}. Run \`keyway-cli doctor\`.`],
+    ...notices("down", "bad"),
     ...(service?.status.shard_problems ?? []).map((text) => ["bad", text]),
     ...(service?.status.failed_safety_steps ?? []).map((text) => ["bad", text]),
     ...(service?.status.problems ?? []).map((text) => ["bad", text]),
+    ...notices("maintenance", "warn"),
+    ...nodes.filter((node) => node.loading).map(({ role, address, loading }) => (
+      ["warn", `Redis ${role} ${address} is loading its data (${loading}). Wait for it to finish. Interrupting it starts the load over.`])),
     down.length && ["warn", `Unreachable or failed: ${named(down)}.`],
     unlinked.length && ["warn", `Replication link down: ${named(unlinked)}.`],
     service === null && ["warn", "The metadata service is unreachable. Locks and automatic failover may be unavailable."],
     service?.status.leader === 0 && !unready && ["warn", "The metadata service has no leader. Locks and automatic failover are unavailable."],
-    service?.status.members.some((member) => isAbsent(member, service.status)) && ["warn", "A metadata node is unreachable."],
+    absent?.length && ["warn", "A metadata node is unreachable."],
     culprit && ["warn", culprit],
     advised && ["warn", `Operations on \`${advised.keys}\` are slow because they span slots. Run \`${advised.fix}\`.`],
     ...(service?.status.warnings ?? []).map((text) => ["warn", text]),
   ].filter(Boolean);
 }
 
-// Only the leader is connected to every member.
-export const isAbsent = (member, status) => status.role === "leader" && !member.format_level;
+// A member's format level is known only while it is connected.
+export const isAbsent = (member) => !member.format_level;
 
 // Keeps what concerns the node at `address` and its shard. Returns the model itself if `address` is null.
 export function narrowToNode(model, address) {

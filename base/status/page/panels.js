@@ -5,8 +5,6 @@ import {
   amount, bar, bytes, clock, counted, duration, empty, html, hue, integer, literal, micros, note, percent, state, swatch, table,
 } from "./view.js";
 
-const PROXY_TIMEOUT_MS = 12000; // proxies register every five seconds
-
 const shardMark = (shard) => (shard ? [swatch(shard.color), shard.number] : "–");
 const shardNumber = ({ shard }) => shard > 0 && shardMark({ number: shard, color: hue(shard - 1) });
 const nodeLink = (address) => html("a", { href: `#${new URLSearchParams({ node: address })}` }, address);
@@ -35,7 +33,7 @@ export function slots(model) {
   if (!model.shards.length) return empty("No cluster topology is available.");
   return [ring(model), table(model.shards,
     ["Shard", "", shardMark],
-    ["Primary", "fill", ({ primary }) => (primary.up ? primary.address : state("bad", `${primary.address} down`))],
+    ["Primary", "fill", ({ primary }) => (primary.up ? primary.address : state("bad", `${primary.address} ${primary.loading ? "loading" : "down"}`))],
     ["Slots", "number", ({ primary }) => integer(primary.slots)],
     ["Share", "number", ({ primary }) => percent(primary.slots / SLOTS)])];
 }
@@ -57,7 +55,25 @@ export function failover(model) {
     ["If the primary crashes", "fill wrap", (shard) => state(shard.in_sync.length && !shard.blocked ? "good" : "warn", shard.on_crash)]);
 }
 
+export function hosts(model) {
+  const rows = model.service?.hosts ?? [];
+  if (rows.length < 2) return [];
+  const tone = (name) => ({ up: "good", down: "bad", unknown: "muted" })[name] ?? "warn";
+  const port = ({ address }) => address.slice(address.lastIndexOf(":"));
+  const entry = (process) => html("p", {}, port(process), process.shard > 0 && html("small", {}, ` shard ${process.shard}`),
+    !["up", "unknown"].includes(process.state) && html("span", { class: tone(process.state) }, ` ${process.state}`));
+  const withRole = (role) => (host) => host.processes.filter((process) => process.role === role).map(entry);
+  return table(rows,
+    ["Host", "", (host) => host.host],
+    ["State", "", (host) => state(tone(host.state), host.state)],
+    ["Primaries", "wide", withRole("primary")],
+    ["Replicas", "wide", withRole("replica")],
+    ["Metadata", "wide", withRole("metadata")],
+    ["Proxy", "wide", withRole("proxy")]);
+}
+
 function nodeState(node) {
+  if (node.loading) return html("span", { class: "wrap" }, state("warn", `loading: ${node.loading}`));
   if (node.busy) return state("warn", "busy");
   if (!node.up) return state("bad", node.failed ? "failed" : node.reachable === 0 ? "unreachable" : "not serving");
   if (node.reachable < 0) return state("muted", "unknown");
@@ -232,8 +248,9 @@ export function proxies(model) {
     .map((proxy) => ({ ...proxy, report: model.reports.find(({ id }) => id === proxy.id) }))
     .sort(byAddress);
   if (!rows.length) return empty("No proxies are registered.");
-  const health = ({ report, idle_ms: idle }) => {
-    if (idle > PROXY_TIMEOUT_MS) return state("bad", "unreachable");
+  const processes = model.service?.hosts.flatMap((host) => host.processes) ?? [];
+  const health = ({ address, report, idle_ms: idle }) => {
+    if (processes.some((process) => process.address === address && process.state === "down")) return state("bad", "unreachable");
     return report || idle >= 0 ? state("good", "up") : state("muted", "unknown");
   };
   return table(rows,
@@ -251,7 +268,7 @@ export function service(model) {
   const leads = status.role === "leader";
   const role = (member) => {
     if (member.id === status.leader) return state("good", "leader");
-    if (isAbsent(member, status)) return state("bad", "unreachable");
+    if (isAbsent(member)) return state("bad", "unreachable");
     return state(leads || member.id === status.id ? "good" : "", member.voter ? "follower" : "joining");
   };
   const lag = (member) => member.id !== status.id && integer(Math.max(status.applied_index - member.match_index, 0));

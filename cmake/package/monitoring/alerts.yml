@@ -3,8 +3,41 @@
 groups:
   - name: keyway
     rules:
+      # The hosts that the metadata leader reports as down. One alert for a host replaces those for its processes.
+      # Without a leader, this is empty, and no alert is replaced.
+      - record: keyway:host_down
+        expr: max by (job, host_address) (keyway_meta_host_down == 1 and on (job, instance) keyway_meta_is_leader == 1)
+
+      # A clean shutdown drains the host too, so a drained host that stays down must still alert.
+      - alert: KeywayHostDown
+        expr: keyway:host_down unless on (job, host_address)
+          (keyway_meta_host_drained == 1 and on (job, instance) keyway_meta_is_leader == 1
+          unless on (job, host_address) keyway:host_down offset 15m)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Host {{ $labels.host_address }} is down"
+          description: >-
+            None of its processes responds (
+            {{- range $i, $row := printf "max by (kind) (keyway_meta_host_processes{job='%s', host_address='%s'}) > 0" $labels.job $labels.host_address | query | sortByLabel "kind" -}}
+            {{ if $i }}, {{ end }}{{ $row | label "kind" }}: {{ $row | value }}{{ end }}).
+            Another failure may cause an outage. Start the host and its services, or check its network. Run `keyway-cli
+            status` to see the affected shards.
+
+      - alert: KeywayHostDrained
+        expr: max by (job, host_address) (keyway_meta_host_drained) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Host {{ $labels.host_address }} has been in planned maintenance for over 30 minutes"
+          description: >-
+            The other hosts carry its load. If it is down, another failure may cause an outage. Finish the maintenance,
+            and run `keyway-cli host resume {{ $labels.host_address }}`.
+
       - alert: KeywayProcessDown
         expr: up == 0 and on (job, instance) last_over_time(keyway_build_info[1d])
+          unless on (instance) (label_replace(up, "host_address", "$1", "instance", "\\[?(.*?)\\]?:[0-9]+")
+          and on (host_address) keyway:host_down)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -33,7 +66,7 @@ groups:
           summary: "Proxy {{ $labels.instance }} can serve only {{ $value }} of 16384 slots"
           description: >-
             Commands on keys in the other slots fail. Run `keyway-cli doctor` to find the shard without a working
-            primary, then restart its nodes.
+            primary. Start its nodes if they have stopped, but do not restart one that is loading its data.
 
       - alert: KeywayRequestsFailing
         expr: sum by (job, instance) (rate(keyway_errors_total{code=~"CLUSTERDOWN|INDOUBT|NOREPLICAS|OOM|TIMEOUT"}[5m]))
@@ -58,13 +91,15 @@ groups:
 
       - alert: KeywayNodeDown
         expr: min by (job, node) (keyway_node_up) == 0
+          unless on (node) (label_replace(keyway_node_up, "host_address", "$1", "node", "\\[?(.*?)\\]?:[0-9]+")
+          and on (host_address) keyway:host_down)
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "Redis node {{ $labels.node }} has failed or is unreachable from at least one proxy"
           description: >-
-            Its shard has reduced redundancy, or is unavailable if the node is still the primary. Restart the node or
-            replace it.
+            Its shard has reduced redundancy, or is unavailable if the node is still the primary. Unless `keyway-cli
+            status` shows that it is loading its data, restart or replace it.
 
       - alert: KeywayReplicationBroken
         expr: max by (job, node) (keyway_node_replication_up) == 0
@@ -164,7 +199,8 @@ groups:
         annotations:
           summary: "The cluster is down: {{ $value }} of 16384 slots are unavailable"
           description: >-
-            Commands on keys in these slots fail. Run `keyway-cli status` to find the shard, then restart its primary.
+            Commands on keys in these slots fail. Run `keyway-cli status` to find the shard. Start its primary if it has
+            stopped. If it is loading its data, wait: the status shows the time left.
 
       - alert: KeywayWritesRejected
         expr: max by (job) (keyway_meta_primaries_rejecting_writes) > 0
@@ -185,7 +221,8 @@ groups:
 
       - alert: KeywayNoInSyncReplica
         expr: max by (job, shard) (keyway_meta_shard_in_sync_replicas == 0 and keyway_meta_shard_replicas > 0
-          and on (job, instance) keyway_meta_is_leader == 1) == 0
+          and on (job, instance) keyway_meta_is_leader == 1
+          unless (keyway_meta_shard_replica_hosts_down == 1 and on (job) keyway:host_down)) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -226,6 +263,8 @@ groups:
 
       - alert: KeywayMetaMemberDown
         expr: keyway_meta_members_connected < keyway_meta_members and keyway_meta_is_leader == 1
+          unless on (job, instance) (keyway_meta_members - keyway_meta_members_connected == on (job, instance)
+          sum by (job, instance) (keyway_meta_host_processes{kind="metadata"} and on (job, host_address) keyway:host_down))
         for: 5m
         labels: {severity: warning}
         annotations:

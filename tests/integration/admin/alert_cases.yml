@@ -71,3 +71,67 @@ tests:
               description: >-
                 The cluster keeps serving data, but resharding cannot finish. Run `keyway-cli ops` to see whether the
                 migration is paused or blocked, then resume or cancel it.
+
+  # A dead host gives one alert. It does not hide the failures on another host that follow after 20 minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'keyway_meta_is_leader{job="meta", instance="10.0.0.1:9380"}', values: 1x40}
+      - {series: 'keyway_meta_host_down{job="meta", instance="10.0.0.1:9380", host_address="10.0.0.3"}', values: 1x40}
+      - {series: 'keyway_meta_host_processes{job="meta", instance="10.0.0.1:9380", kind="redis", host_address="10.0.0.3"}', values: 2x40}
+      - {series: 'keyway_meta_host_processes{job="meta", instance="10.0.0.1:9380", kind="metadata", host_address="10.0.0.3"}', values: 1x40}
+      - {series: 'keyway_meta_members{job="meta", instance="10.0.0.1:9380"}', values: 5x40}
+      - {series: 'keyway_meta_members_connected{job="meta", instance="10.0.0.1:9380"}', values: 4x20 3x20}
+      - {series: 'keyway_meta_unavailable_slots{job="meta", instance="10.0.0.1:9380"}', values: 0x20 100x20}
+      - {series: 'keyway_meta_shard_replicas{job="meta", instance="10.0.0.1:9380", shard="1"}', values: 1x40}
+      - {series: 'keyway_meta_shard_in_sync_replicas{job="meta", instance="10.0.0.1:9380", shard="1"}', values: 0x40}
+      - {series: 'keyway_meta_shard_replica_hosts_down{job="meta", instance="10.0.0.1:9380", shard="1"}', values: 1x20 0x20}
+      - {series: 'up{job="proxy", instance="10.0.0.3:9379"}', values: 0x40}
+      - {series: 'keyway_build_info{job="proxy", instance="10.0.0.3:9379"}', values: 1x1}
+      - {series: 'keyway_node_up{job="proxy", instance="10.0.0.1:9379", node="10.0.0.3:6379"}', values: 0x40}
+      - {series: 'up{job="proxy", instance="10.0.0.30:9379"}', values: 1x20 0x20}
+      - {series: 'keyway_build_info{job="proxy", instance="10.0.0.30:9379"}', values: 1x1}
+      - {series: 'keyway_node_up{job="proxy", instance="10.0.0.1:9379", node="10.0.0.30:6379"}', values: 1x20 0x20}
+    promql_expr_test:
+      - eval_time: 19m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="KeywayHostDown"}', value: 1}
+      - eval_time: 39m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="KeywayHostDown"}', value: 1}
+          - {labels: '{alertname="KeywayClusterDown"}', value: 1}
+          - {labels: '{alertname="KeywayProcessDown"}', value: 1}
+          - {labels: '{alertname="KeywayNodeDown"}', value: 1}
+          - {labels: '{alertname="KeywayNoInSyncReplica"}', value: 1}
+          - {labels: '{alertname="KeywayMetaMemberDown"}', value: 1}
+    alert_rule_test:
+      - eval_time: 19m
+        alertname: KeywayHostDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: meta, host_address: 10.0.0.3}
+            exp_annotations:
+              summary: "Host 10.0.0.3 is down"
+              description: >-
+                None of its processes responds (metadata: 1, redis: 2). Another failure may cause an outage. Start the
+                host and its services, or check its network. Run `keyway-cli status` to see the affected shards.
+
+  # A drained host alerts only if it does not return.
+  - interval: 1m
+    input_series:
+      - {series: 'keyway_meta_is_leader{job="meta", instance="10.0.0.1:9380"}', values: 1x40}
+      - {series: 'keyway_meta_host_down{job="meta", instance="10.0.0.1:9380", host_address="10.0.0.3"}', values: 1x40}
+      - {series: 'keyway_meta_host_drained{job="meta", instance="10.0.0.1:9380", host_address="10.0.0.3"}', values: 1x40}
+    promql_expr_test:
+      - eval_time: 14m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="KeywayHostDown"}', value: 1}
+      - eval_time: 39m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="KeywayHostDown"}', value: 1}
+          - {labels: '{alertname="KeywayHostDrained"}', value: 1}

@@ -13,6 +13,7 @@ import meta_harness
 from harness import free_port, wait_until
 from meta_harness import SECRET
 from monitored import LOGIN, MonitoredTest, page_url, port_of
+from three_hosts import ThreeHosts
 from web import Browser, Scrape, get
 
 REPO = harness.REPO
@@ -118,6 +119,18 @@ class Deployment(MonitoredTest):
         node.kill()
         page.wait_text("#verdict", "Down")
         page.wait_text("body", "No working primary for 16,384 slots")
+
+    def test_page_shows_one_banner_for_a_dead_host(self):
+        hosts = ThreeHosts()
+        self.addCleanup(hosts.close)
+        dead = hosts.meta.followers()[0].machine
+        page = self.browser
+        page.open("http://%s@%s:%d/" % (LOGIN, hosts.meta.leader().machine.host, hosts.metrics_port))
+        hosts.kill(dead)
+        page.wait_text("#problems", "Host %s is down" % dead.host, "are available")
+        wait_until(lambda: page.run("document.querySelectorAll('#problems p').length") == 1, 30, "a single banner")
+        self.assertRegex(page.text("#hosts"), dead.host + r"\s+down")
+        self.assertEqual(page.page_errors(), [])
 
     def test_page_reports_unreachable_shards_and_stopped_proxy(self):
         port = free_port()

@@ -1,0 +1,26 @@
+/*
+ * The cluster's processes grouped by host (cluster/topology/host.h), as this metadata node sees them. A host that is
+ * down or drained gets one notice, which replaces the messages about each of its stopped processes. This is only for
+ * reporting: no failover depends on it. Runs on the loop's thread.
+ */
+#pragma once
+
+#include "base/metrics/exposition.h"
+#include "meta/api/call.h"
+
+struct kw_hosts;
+
+/* Returns a snapshot, which borrows from the state. Free it before returning to the loop. */
+struct kw_hosts *kw_hosts_new(const struct kw_api *api);
+void kw_hosts_free(struct kw_hosts *hosts);
+
+/* Returns true if the Redis node with this index in the map is down, and its host's notice reports that. */
+bool kw_hosts_explain_node(const struct kw_hosts *hosts, unsigned node);
+/* Returns true if the primary with this index has replicas, and the same is true of them all. */
+bool kw_hosts_explain_replicas(const struct kw_hosts *hosts, unsigned primary);
+
+/* Writes the hosts that have a notice, in the format of KEYWAY HOSTS. */
+void kw_hosts_write_notices(const struct kw_hosts *hosts, struct kw_api_call *call);
+void kw_hosts_write_metrics(const struct kw_hosts *hosts, struct kw_exposition *e);
+/* KEYWAY HOSTS */
+kw_api_handler kw_hosts_reply;
