@@ -151,7 +151,7 @@ void kw_txn_drop_copy(struct kw_txn *txn) {
 
 static void reset_attempt(struct kw_txn *txn) {
     txn->summary.attempts++;
-    /* The watches can be checked only once, so an attempt that is late makes EXEC return a null. */
+    /* The watches can be checked only once, so an attempt that is late can make EXEC return a null. */
     if (txn->options.client_watches || txn->time.is_slow) txn->deadline_ms = MAX(txn->deadline_ms, LONG_DEADLINE_MS);
     txn->attempt = (struct kw_txn_attempt){.started_us = txn->time.now_us};
     kw_txn_rewind_hops(&txn->hops);

@@ -114,6 +114,7 @@ struct kw_txn_summary {
     bool recovered;        /* it finished another coordinator's transaction */
     bool parked;           /* it stopped at a step that has failed too often */
     bool canceled;         /* see kw_txn_cancel() */
+    bool may_restart;      /* its reply is the nil of a failed watch, and it has neither changed nor harmed a node */
     bool stale_topology;   /* a node did not own a slot that was sent to it */
     const char *fault;     /* why it stopped unfinished after its commit point, or NULL */
     uint64_t overtaken_us; /* when it last yielded to a transaction that it had not met before, or 0; not a stall */

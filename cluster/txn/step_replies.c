@@ -440,7 +440,9 @@ void kw_txn_reply_node_error(struct kw_txn *txn) {
 
 void kw_txn_reply_watch_failed(struct kw_txn *txn) {
     struct kw_str *reply = open_reply(txn);
-    if (reply) kw_str_resp_null_array(reply, txn->program.resp);
+    if (!reply) return;
+    kw_str_resp_null_array(reply, txn->program.resp);
+    txn->summary.may_restart = !txn->crash.is_possible;
 }
 
 static bool has_results(const struct kw_txn *txn, size_t first, size_t count) {

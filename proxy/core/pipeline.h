@@ -48,9 +48,10 @@ struct kw_pipeline_cold {
     struct kw_outq pushes;          /* push frames deferred until the current reply ends */
     struct kw_link *watch_link;     /* borrowed while the client watches keys; see request/watch.h */
     int watch_slot;                 /* slot of the watched keys; -1: none */
-    bool watch_lost;                /* EXEC must return nil, for example because the link was lost */
+    bool watch_lost;                /* the node may have missed a change, for example because the link was lost */
+    bool watched_may_exist;         /* not all keys in `watched` are known to have been missing */
     struct kw_watch_set *watch_set; /* owned; replaces watch_link when the keys span slots */
-    struct kw_str watched;          /* owned; the watched keys in RESP */
+    struct kw_str watched;          /* owned; the watched keys in RESP, unless watch_set has them */
     struct kw_outq *capture;        /* borrowed; captures the replies; see multi/non_atomic.h */
     bool cut_off;            /* `on-outage close` withholds the next reply, and closes it once `out` is written */
     bool restricted_scripts; /* it has run scripts as a restricted user; see scripting/rewrite.h */

@@ -114,8 +114,9 @@ struct kw_request_tracking {
 
 /* How key locks have affected a request. */
 struct kw_request_lock {
-    uint8_t waits;   /* how often the module has rejected it while it was first in its slot */
-    bool is_watched; /* a nil reply to its EXEC is a rejection */
+    uint8_t waits;         /* how often the module has rejected it while it was first in its slot */
+    bool is_watched : 1;   /* a nil reply to its EXEC is a rejection */
+    bool is_unchecked : 1; /* OK for its WATCH is a rejection, because the EXISTS before it has failed */
 };
 
 /* Who has sent CLIENT UNBLOCK for a request. */

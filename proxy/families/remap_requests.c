@@ -16,6 +16,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/disconnect.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/request/watch.h"
 #include "proxy/session/transaction.h"
 
 static void copy_frame(const struct kw_request *req, struct kw_str *out) {
@@ -242,6 +243,8 @@ static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct s
     bool is_cross_slot = req->flags & KW_REQF_LOCAL;
     if (is_cross_slot && req->skip_total) kw_str_append_text(&sent->frames, KW_RESP_EXEC);
     if (is_cross_slot || req->group) return true;
+    if (kw_watch_is_exec(req) && kw_watch_slot(req->pipeline) != req->slot) return true;
+    if (kw_watch_is_exec(req) && !(req->flags & KW_REQF_OUTDATED)) return false; /* only its watch was renewed */
     return (database_of(req) == 0 && req->slot >= 0) || has_outdated_key(&sent->frames);
 }
 

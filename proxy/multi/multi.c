@@ -374,6 +374,13 @@ static void recheck_permissions(struct kw_session *session) {
     kw_str_deinit(&queued);
 }
 
+/* A renewal of the watch needs a request, and a fenced transaction with several slots gets none. */
+static bool has_failed_watch(const struct kw_session *session) {
+    if (!kw_watch_is_lost(&session->pipeline)) return false;
+    return !kw_watch_may_renew(&session->pipeline) ||
+           (kw_transaction_is_fenced(session) && kw_transaction_is_cross_slot(session));
+}
+
 static void run_queued(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_str reply = {0};
@@ -381,7 +388,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
         kw_str_resp_error(&reply, "EXECABORT Transaction discarded because of previous errors.");
         kw_stats_error(&session->worker->stats, reply.data, reply.len);
         kw_watch_release(&session->pipeline);
-    } else if (kw_watch_is_lost(&session->pipeline)) {
+    } else if (has_failed_watch(session)) {
         kw_str_resp_null_array(&reply, kw_session_resp(session));
         kw_watch_release(&session->pipeline);
     } else if (txn->count == 0 && !kw_transaction_is_fenced(session) && !kw_watch_is_active(&session->pipeline) &&
@@ -397,7 +404,6 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
                 kw_scripts_register_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }
             kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->replicas);
-            kw_watch_release(&session->pipeline);
         } else {
             send_transaction(session, cmd);
         }

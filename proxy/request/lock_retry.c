@@ -19,6 +19,7 @@
 #include "proxy/request/routing_table.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
+#include "proxy/request/watch_renewal.h"
 #include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link.h"
 
@@ -78,6 +79,7 @@ int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *byt
     req->follows = follows && kw_locked_is_possible(link, req);
     if (!req->follows) {
         if (kw_locked_reserve(link, req)) return KW_ENOMEM;
+        if (req->flags & KW_REQF_WATCH && kw_watch_renewal_prepare(link, req)) return KW_ENOMEM;
         if (req->skip_total && kw_locked_is_possible(link, req) && kw_key_locks_watch(link, req->slot, &watching))
             return KW_ENOMEM;
         if (req->flags & KW_REQF_UNBOUNDED && prepare_blocking(link, req)) return KW_ENOMEM;
@@ -208,8 +210,8 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     }
     req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
     if (kw_watch_is_exec(req)) {
-        kw_watch_reply_nil(worker, req); /* EXEC has ended the client's WATCH */
-        return false;
+        (void)note_rejection(link, req, now_us);
+        return kw_watch_renewal_retry(link, req, true); /* EXEC has ended the client's WATCH */
     }
     if (req->flags & KW_REQF_STREAMED) {
         kw_upload_take_back(link, req);

@@ -18,6 +18,7 @@
 #include "proxy/request/route.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
+#include "proxy/request/watch_renewal.h"
 #include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link.h"
 
@@ -89,10 +90,10 @@ bool kw_exclusive_fail_if_refused(struct kw_worker *worker, struct kw_request *r
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->flags & KW_REQF_EXCLUSIVE && req->state == KW_REQ_PARKED);
     const struct kw_link *watching = kw_watch_link(req->pipeline);
-    if (kw_watch_is_exec(req) && (!watching || !kw_family_check_may_exec(watching))) {
-        kw_watch_exec_failed(worker, req);
-        kw_request_complete_active(worker, req);
-        return true;
+    if (kw_watch_is_exec(req) &&
+        (!watching || kw_watch_is_lost(req->pipeline) || !kw_family_check_may_exec(watching))) {
+        kw_watch_renewal_start(req);
+        return false;
     }
     if (kw_request_is_blocking(req) && !kw_wait_queue_admit(req)) return false;
     if (!kw_wait_queue_has_ticket(req) && kw_locked_waits_for_older(worker, req)) return false;

@@ -26,6 +26,7 @@
 #include "proxy/request/routing_table.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
+#include "proxy/request/watch_renewal.h"
 #include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_load.h"
@@ -248,8 +249,7 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
     bool is_outage = kw_node_outage_record(link->node, text, len);
     if (kw_watch_is_exec(req)) {
         /* On another node, EXEC would run without the watches. */
-        kw_watch_reply_nil(link->worker, req);
-        return false;
+        return kw_watch_renewal_retry(link, req, false);
     }
     if (req->flags & KW_REQF_STREAMED) {
         if (is_outage && kw_route_reply_outage(link->worker, req)) return false;

@@ -30,6 +30,7 @@
 #include "proxy/request/route.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
+#include "proxy/request/watch_renewal.h"
 #include "proxy/upstream/link.h"
 
 enum {
@@ -166,6 +167,7 @@ static KW_NOINLINE void handle_error(struct kw_link *link) {
     const struct kw_pipeline *pipeline = req->pipeline;
     if (link->worker->draining || (pipeline && (pipeline->input_closed || pipeline->leaving)))
         close_if_unblocked(req, text, len);
+    req->lock.is_unchecked = false; /* WATCH itself has failed */
     bool retrying = kw_redirect_handle(link, req, text, len);
     if (!retrying || !kw_reply_is_node_busy(text, len)) kw_node_errors_record(link->node, text, len);
     if (retrying) {
@@ -246,11 +248,16 @@ static bool completes_nil(const struct kw_request *req, size_t len) {
     return req->reply_type == '_' || (req->reply_type == '*' && req->reply.bytes + len == strlen("*-1\r\n"));
 }
 
+/* Returns true if the reply that a last piece of `len` bytes completes is no error, but counts as a lock rejection. */
+static bool hides_rejection(const struct kw_request *req, size_t len) {
+    return req->lock.is_unchecked ? req->reply_type == '+' : completes_nil(req, len);
+}
+
 static KW_INLINE void data_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
                                  size_t len, bool done) {
     struct kw_pipeline *pipeline = req->pipeline;
     bool at_head = !req->parent && pipeline->queue_head == req;
-    if (KW_UNLIKELY(req->lock.is_watched) && done && completes_nil(req, len)) {
+    if (KW_UNLIKELY(req->lock.is_watched || req->lock.is_unchecked) && done && hides_rejection(req, len)) {
         if (!kw_locked_retry(link, kw_link_pop(link), "", 0)) finish_failed(link, req);
         return;
     }
@@ -402,8 +409,7 @@ static void settle_request(struct kw_link *link, struct kw_request *req, uint64_
                                link->node->addr, why);
         kw_request_complete_active(worker, req);
     } else if (kw_watch_is_exec(req)) {
-        kw_watch_exec_failed(worker, req);
-        kw_request_complete_active(worker, req);
+        if (!kw_watch_renewal_retry(link, req, false)) kw_request_complete_active(worker, req);
     } else {
         if (ran) req->flags |= KW_REQF_IN_DOUBT;
         if (!(req->flags & KW_REQF_ANY_SLOT)) {

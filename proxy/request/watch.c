@@ -6,6 +6,7 @@
 #include "base/resp/value_reader.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 #include "proxy/upstream/watch_set.h"
 
@@ -29,15 +30,29 @@ bool kw_watch_is_open(const struct kw_pipeline *pipeline) {
     return kw_watch_is_active(pipeline) || kw_watch_spans_slots(pipeline);
 }
 
-/* A node would reject the old name of a watched key forever, and mapping it again cannot restore the watch. */
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline) {
     const struct kw_pipeline_cold *cold = pipeline->cold;
-    if (!cold || cold->watch_lost || !cold->watched.len || !kw_namespace_number(0)) return cold && cold->watch_lost;
+    if (!kw_watch_is_open(pipeline)) return false;
+    if (cold->watch_set) return kw_watch_set_has_changed(cold->watch_set);
+    if (cold->watch_lost) return true;
+    /* A former owner sees no more writes, and would not redirect a transaction that has no keys. */
+    if (cold->watch_link->node != kw_worker_owner(pipeline->worker, (unsigned)cold->watch_slot)) return true;
     struct kw_resp_reader keys = kw_resp_reader_over(cold->watched.data, cold->watched.len);
-    while (kw_resp_peek(&keys)) {
-        if (kw_namespace_is_outdated(kw_resp_take_string(&keys))) return kw_watch_is_open(pipeline);
+    while (kw_namespace_number(0) && kw_resp_peek(&keys)) {
+        if (kw_namespace_is_outdated(kw_resp_take_string(&keys))) return true;
     }
     return false;
+}
+
+bool kw_watch_may_renew(const struct kw_pipeline *pipeline) {
+    if (kw_watch_spans_slots(pipeline)) return kw_watch_set_may_renew(pipeline->cold->watch_set);
+    return kw_watch_is_active(pipeline) && !pipeline->cold->watched_may_exist;
+}
+
+bool kw_watch_append_names(const struct kw_pipeline *pipeline, struct kw_str *out) {
+    if (kw_watch_spans_slots(pipeline)) return kw_watch_set_append_names(pipeline->cold->watch_set, out);
+    if (kw_watch_is_active(pipeline)) kw_str_append(out, pipeline->cold->watched.data, pipeline->cold->watched.len);
+    return kw_watch_may_renew(pipeline);
 }
 
 bool kw_watch_is_exec(const struct kw_request *req) {
@@ -62,7 +77,7 @@ static struct kw_link *detach(struct kw_pipeline *pipeline) {
     cold->watch_link = NULL;
     cold->watch_set = NULL;
     cold->watch_slot = -1;
-    cold->watch_lost = false;
+    cold->watch_lost = cold->watched_may_exist = false;
     kw_str_deinit(&cold->watched);
     kw_watch_set_free(set);
     return link;
@@ -70,25 +85,27 @@ static struct kw_link *detach(struct kw_pipeline *pipeline) {
 
 struct kw_watch_set *kw_watch_widen(struct kw_pipeline *pipeline) {
     struct kw_pipeline_cold *cold = pipeline->cold;
-    if (!cold->watch_set) cold->watch_set = kw_watch_set_new(pipeline->worker, pipeline->resp3 ? 3 : 2);
-    if (cold->watch_link)
-        kw_watch_set_adopt(cold->watch_set, cold->watch_link, (unsigned)cold->watch_slot, &cold->watched);
-    cold->watch_link = NULL;
-    cold->watch_slot = -1;
-    return cold->watch_set;
+    if (cold->watch_set) return cold->watch_set;
+    struct kw_watch_set *set = kw_watch_set_new(pipeline->worker, pipeline->resp3 ? 3 : 2);
+    if (kw_watch_is_active(pipeline)) {
+        /* After a loss, the link is that of a later WATCH, and lacks the earlier keys. */
+        struct kw_link *link = cold->watch_lost ? NULL : cold->watch_link;
+        kw_watch_set_adopt(set, link, &cold->watched, !cold->watched_may_exist);
+        if (link) cold->watch_link = NULL;
+    }
+    kw_watch_release(pipeline);
+    return cold->watch_set = set;
 }
 
 struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline) {
     if (!kw_watch_is_open(pipeline)) return NULL;
     struct kw_watch_set *set = kw_watch_widen(pipeline);
     pipeline->cold->watch_set = NULL;
-    kw_watch_set_swap_names(set, &pipeline->cold->watched);
     return set;
 }
 
 void kw_watch_give_back(struct kw_pipeline *pipeline, struct kw_watch_set **set) {
     KW_ASSERT(!kw_watch_is_open(pipeline));
-    kw_watch_set_swap_names(*set, &pipeline->cold->watched);
     pipeline->cold->watch_set = *set;
     *set = NULL;
 }
@@ -99,14 +116,30 @@ void kw_watch_release(struct kw_pipeline *pipeline) {
 }
 
 /* Assigns the link to the client. Later WATCH commands reuse it. */
-static void attach(struct kw_pipeline *pipeline, const struct kw_request *req, struct kw_link *link) {
+static void attach(struct kw_pipeline *pipeline, int slot, struct kw_link *link) {
     struct kw_pipeline_cold *cold = pipeline->cold;
     KW_ASSERT(cold); /* allocated before WATCH was sent */
     if (cold->watch_slot < 0) cold->watch_lost = false;
-    cold->watch_slot = req->slot;
+    cold->watch_slot = slot;
     cold->watch_link = link;
     link->owner = &watch_owner;
     link->owner_ref = pipeline;
+}
+
+void kw_watch_narrow(struct kw_pipeline *pipeline) {
+    struct kw_pipeline_cold *cold = pipeline->cold;
+    int slot;
+    struct kw_link *link = kw_watch_set_take_link(cold->watch_set, &slot);
+    if (!link) return;
+    cold->watched_may_exist = !kw_watch_set_append_names(cold->watch_set, &cold->watched);
+    kw_watch_set_free(kw_watch_take_set(pipeline));
+    attach(pipeline, slot, link);
+}
+
+void kw_watch_lose(struct kw_link *link) {
+    KW_ASSERT(link->owner == &watch_owner);
+    on_lost(link);
+    link->owner = NULL;
 }
 
 void kw_watch_on_reply(struct kw_request *req, struct kw_link *link) {
@@ -122,10 +155,10 @@ void kw_watch_on_reply(struct kw_request *req, struct kw_link *link) {
             kw_link_put_private(link);
         }
     } else if (pipeline && req->reply_type != '-') {
-        attach(pipeline, req, link);
+        attach(pipeline, req->slot, link);
     } else if (!ours) {
-        kw_link_put_private(link);
-    } else {
+        kw_watch_return_link(link, req->lock.is_unchecked);
+    } else if (!req->lock.is_unchecked) {
         /* Rejected on a link that is already watching: the slot has migrated with the watched keys. */
         kw_link_close(link, "the watched slot migrated");
     }
@@ -135,9 +168,4 @@ void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req) {
     const char *nil = req->flags & KW_REQF_RESP3 ? "_\r\n" : "*-1\r\n";
     req->flags &= ~(uint32_t)(KW_REQF_QUEUE_ERROR | KW_REQF_DURABLE); /* nothing has run */
     kw_request_reply_text(worker, req, nil, strlen(nil));
-}
-
-void kw_watch_exec_failed(struct kw_worker *worker, struct kw_request *req) {
-    if (req->pipeline) detach(req->pipeline);
-    kw_watch_reply_nil(worker, req);
 }

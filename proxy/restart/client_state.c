@@ -156,14 +156,21 @@ static void put_writes(struct kw_args *record, const struct kw_pipeline *pipelin
     }
 }
 
+static void put_watch(struct kw_args *record, const struct kw_pipeline *pipeline) {
+    struct kw_str names = {0};
+    int slot = kw_watch_slot(pipeline);
+    kw_record_put_number(record, "lost-watch", slot < 0 ? 0 : (unsigned)slot);
+    kw_record_put_flag(record, "watched-missing", kw_watch_append_names(pipeline, &names));
+    kw_record_put(record, "watched", (struct kw_arg){names.data, names.len});
+    kw_str_deinit(&names);
+}
+
 void kw_client_save_connection(const struct kw_session *session, struct kw_args *record) {
     struct kw_str bytes = {0};
-    int watch_slot = kw_watch_slot(&session->pipeline);
     if (session->moving_endpoint) kw_record_put_number(record, "moving-endpoint", session->moving_endpoint);
     kw_record_put_number(record, "active", session->last_s);
     kw_record_put_flag(record, "monitor", session->monitor);
-    if (kw_watch_is_open(&session->pipeline))
-        kw_record_put_number(record, "lost-watch", watch_slot < 0 ? 0 : (unsigned)watch_slot);
+    if (kw_watch_is_open(&session->pipeline)) put_watch(record, &session->pipeline);
     put_writes(record, &session->pipeline);
     put_tracking(record, session);
     kw_lock_each_session(session, put_lease, record);
@@ -295,7 +302,13 @@ void kw_client_attach(struct kw_session *session, int fd, struct kw_record recor
     if (kw_record_find(record, "lost-watch")) {
         struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;
         cold->watch_slot = (int)(kw_record_number(record, "lost-watch") % KW_SLOT_COUNT);
+        const struct kw_arg *names = kw_record_find(record, "watched");
         cold->watch_lost = true;
+        cold->watched_may_exist = !names || !kw_record_find(record, "watched-missing");
+        if (names)
+            kw_str_append(&cold->watched, names->data, names->len);
+        else
+            kw_str_resp_text(&cold->watched, ""); /* a lost watch needs a key */
     }
     for (const struct kw_arg *lease; (lease = kw_record_next(&rest, "lease"));) restore_lease(session, *lease);
     restore_tracking(session, record);

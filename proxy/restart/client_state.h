@@ -14,7 +14,7 @@ bool kw_client_can_move(const struct kw_session *session);
 
 struct kw_settle_options {
     bool repeat_unblock; /* resend CLIENT UNBLOCK, which may have overtaken its command */
-    bool impatient;      /* break a WATCH, whose EXEC will return nil, and requeue a wait for a lock */
+    bool impatient;      /* give up the link of a WATCH, and requeue a wait for a lock */
 };
 
 /*

@@ -27,6 +27,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/watch.h"
+#include "proxy/request/watch_renewal.h"
 #include "proxy/session/call.h"
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/scheduler.h"
@@ -349,17 +350,23 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
     /* Keep the commands, for a replay and to restore the key names in their replies. */
     if (kw_request_copy_frame(session->worker, job.client, frames->data, frames->len))
         job.client->flags |= KW_REQF_CLOSE;
+    if (kw_watch_is_lost(&session->pipeline)) {
+        kw_watch_renewal_start(job.client);
+        return;
+    }
     (void)kw_request_next_argv(&rest, &argv); /* MULTI */
     for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
         add_command(session->worker, &job, kw_command_resolve(argv, argc), argv, argc);
     }
     kw_free(argv);
-    const struct kw_str *watched = session->cold ? &session->pipeline.cold->watched : &(struct kw_str){0};
-    struct kw_resp_reader keys = kw_resp_reader_over(watched->len ? watched->data : "", watched->len);
+    struct kw_str watched = {0};
+    (void)kw_watch_append_names(&session->pipeline, &watched);
+    struct kw_resp_reader keys = kw_resp_reader_over(watched.len ? watched.data : "", watched.len);
     while (kw_resp_peek(&keys)) {
         struct kw_arg key = kw_resp_take_string(&keys);
         if (!kw_namespace_is_internal(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, key);
     }
+    kw_str_deinit(&watched);
     job.watches = kw_watch_take_set(&session->pipeline);
     kw_txn_enqueue(&job);
 }
@@ -372,6 +379,7 @@ bool kw_cross_slot_record_watch(struct kw_session *session, const struct kw_arg 
     if (plan->cross_slot || kw_watch_spans_slots(pipeline) ||
         (kw_watch_is_active(pipeline) && kw_watch_slot(pipeline) != plan->slot))
         return true;
+    if (!kw_watch_is_active(pipeline)) kw_watch_release(&session->pipeline); /* the names of a WATCH that has failed */
     kw_resp_args(&kw_session_cold(session)->pipeline.watched, argv + 1, argc - 1);
     return false;
 }
@@ -395,7 +403,7 @@ static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str
  */
 void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames) {
     const struct kw_str *watched = &session->pipeline.cold->watched;
-    if (!session->worker->server->may_lock || watched->len == 0) return;
+    if (!session->worker->server->may_lock || kw_watch_is_lost(&session->pipeline)) return;
     struct kw_txn_program used = {0};
     struct kw_str unused = {0};
     size_t count = 0;
@@ -416,7 +424,7 @@ struct pending_watch {
     struct kw_request *req;
 };
 
-/* WATCH fails only at a connection limit. If a node could not watch a key, EXEC returns null. */
+/* WATCH fails only at a connection limit. If a node could not watch a key in time, EXEC returns null. */
 static void on_watching(void *ctx, bool unchanged) {
     struct pending_watch *pending = ctx;
     struct kw_str reply = {0};
@@ -432,13 +440,13 @@ static void on_watching(void *ctx, bool unchanged) {
 static void begin_watch(const struct kw_call *call) {
     struct kw_session *session = call->session;
     struct pending_watch *pending = kw_malloc(sizeof(*pending));
-    kw_resp_args(&kw_session_cold(session)->pipeline.watched, call->argv + 1, call->argc - 1);
+    (void)kw_session_cold(session);
     struct kw_watch_set *set = kw_watch_widen(&session->pipeline);
-    for (size_t i = 1; i < call->argc; i++) kw_watch_set_add(set, &call->argv[i], NULL);
+    for (size_t i = 1; i < call->argc; i++) kw_watch_set_add(set, &call->argv[i]);
     *pending = (struct pending_watch){session->worker, new_request(session, call->cmd, 0)};
     kw_request_begin_async(session->worker, pending->req);
     session->pipeline.wait_idle = true;
-    kw_watch_set_wait(set, on_watching, pending);
+    kw_watch_set_establish(set, pending->req->start_us, on_watching, pending);
 }
 
 /* ---- Stages of dispatch */

@@ -111,7 +111,7 @@ static void watch_keys(struct kw_txn_run *run, const struct kw_txn_call *call) {
         const struct kw_txn_key *key = call->watch[i];
         kw_str_clear(&lock_hash);
         kw_txn_append_lock_hash(&lock_hash, key->slot);
-        kw_watch_set_add(run->read_watches, &key->name, &(struct kw_arg){lock_hash.data, lock_hash.len});
+        kw_watch_set_add_read(run->read_watches, &key->name, &(struct kw_arg){lock_hash.data, lock_hash.len});
     }
     kw_str_deinit(&lock_hash);
 }
@@ -231,8 +231,12 @@ static void collect(struct kw_txn_transfer *transfer) {
         send_or_finish(transfer);
         return;
     }
-    if (reply.data && transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT && strncmp(reply.data, "*1\r\n", 4) == 0)
-        reply = (struct kw_arg){reply.data + 4, reply.len - 4};
+    if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) {
+        bool has_run = reply.data && strncmp(reply.data, "*1\r\n", 4) == 0;
+        bool is_nil = reply.data && !has_run && reply.data[0] != '-';
+        kw_watch_set_note_exec(transfer->run->job.watches, is_nil);
+        if (has_run) reply = (struct kw_arg){reply.data + 4, reply.len - 4};
+    }
     enum kw_txn_outcome lost = transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
     struct kw_worker *worker = transfer->run->scheduler->worker;
     unsigned slot = transfer->call->slot;

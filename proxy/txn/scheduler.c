@@ -20,6 +20,7 @@
 #include "proxy/request/active.h"
 #include "proxy/request/async.h"
 #include "proxy/request/watch.h"
+#include "proxy/request/watch_renewal.h"
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/scheduler_internal.h"
 #include "proxy/upstream/lock_rejections.h"
@@ -290,6 +291,15 @@ static bool withdraws(struct kw_txn_run *run) {
     return true;
 }
 
+/* Takes the client away from a transaction that has only lost its watches. The run still releases its locks. */
+static void try_watch_renewal(struct kw_txn_run *run) {
+    struct kw_request *client = run->job.client;
+    if (!client || !client->pipeline || !run->job.watches || !kw_watch_set_may_renew(run->job.watches)) return;
+    run->job.client = NULL;
+    kw_watch_give_back(client->pipeline, &run->job.watches);
+    kw_watch_renewal_start(client);
+}
+
 static void drive(struct kw_txn_run *run) {
     KW_ASSERT(run->due);
     if (withdraws(run)) return;
@@ -307,6 +317,7 @@ static void drive(struct kw_txn_run *run) {
         run->scheduler->timed_out_us = time.now_us;
     run->served_us = summary->served_us;
     if (run->batch.first) kw_txn_batch_report(run, reply);
+    if (reply && summary->may_restart) try_watch_renewal(run);
     if (reply && run->job.client) deliver_reply(run, reply);
     if (kw_txn_has_sent_releases(run->txn) || summary->canceled) {
         kw_txn_queue_leave(run);

@@ -278,11 +278,16 @@ class Handover(RestartTest):
         self.assertEqual(serving_pid(straggler), self.proxy.pid)
 
     @pytest.mark.timing
-    def test_forgotten_watch_moves_and_fails_its_transaction(self):
+    def test_forgotten_watch_moves_and_survives_only_for_missing_keys(self):
         self.start({"hot-restart-timeout": 4})
-        client = self.client()
-        client.ok("WATCH", "w")
+        client, missing, several, created = (self.client() for _ in range(4))
+        client.pipeline([("SET", "w", 0), ("WATCH", "w")])
+        missing.ok("WATCH", "new")
+        several.ok("WATCH", "new:1", "new:2")
+        created.ok("WATCH", "new")
         self.restart()
+        self.assertEqual([c.pipeline([("MULTI",), ("INCR", "new"), ("EXEC",)])[-1] for c in (missing, created)], [[1], None])
+        self.assertEqual(several.pipeline([("MULTI",), ("GET", "new"), ("EXEC",)])[-1], [b"1"])
         self.assertEqual(client.pipeline([("MULTI",), ("SET", "w", 1), ("EXEC",)])[-1], None)
         self.assertEqual(client.pipeline([("MULTI",), ("SET", "w", 1), ("EXEC",)])[-1], [b"OK"])
 

@@ -242,7 +242,34 @@ class Retries(LockTest):
             self.unlock(self.a)
             self.assertEqual(self.c.read()[0], 8)
 
+    def test_a_rejected_exec_waits_if_the_watched_key_is_missing(self):
+        for while_locked, expected in ((None, [1]), (("SET", self.b, 1), None)):
+            self.c.ok("WATCH", self.b)
+            replies = self.through_lock(self.a, ("MULTI",), ("INCR", self.a), ("EXEC",), ("GET", self.a), while_locked=while_locked)
+            self.assertEqual(replies[2:], [expected, b"1"])
+
+    def test_a_rejected_exec_does_not_forget_a_key_that_came_and_went(self):
+        self.c.pipeline([("WATCH", self.b), ("SET", self.b, 1), ("DEL", self.b)])
+        self.lock(self.a)
+        self.assertIsNone(self.c.pipeline([("MULTI",), ("SET", self.a, 1), ("EXEC",)])[-1])
+
+    def test_a_rejected_exec_ends_with_its_timeout_or_its_client(self):
+        proxy = self.start_proxy({"request-timeout": 2000})
+        self.lock(self.a)
+        for disconnects in (True, False):
+            with proxy.client() as c:
+                c.pipeline([("WATCH", self.b), ("MULTI",), ("SET", self.a, 1)])
+                c.cmd("EXEC")
+                self.await_retries()
+                self.assertIsNone(c.reset() if disconnects else c.read())
+
+    def test_watch_waits_for_a_lock_and_keeps_earlier_watches(self):
+        self.c.pipeline([("SET", self.a, 1), ("WATCH", self.b)])
+        self.assertEqual(self.through_lock(self.a, ("WATCH", self.a)), [b"OK"])
+        self.assertEqual(self.c.pipeline([("MULTI",), ("INCR", self.a), ("EXEC",)])[-1], [2])
+
     def test_a_rejected_exec_after_watch_returns_nil(self):
+        self.c.ok("SET", self.b, 1)
         self.c.ok("WATCH", self.b)
         self.lock(self.a)
         self.assertEqual(self.c.pipeline([("MULTI",), ("SET", self.a, 1), ("EXEC",)])[-1], None)

@@ -155,6 +155,13 @@ class WatchDuringFailures(harness.ProxyTest):
         self.assertIsNone(self.exec_of(c, key))
         self.assertEqual(c("GET", key), b"other")
 
+    def test_migration_renews_the_watch_of_a_missing_key(self):
+        key = self.cluster.key(0, "new", 7)
+        c = self.client()
+        c.ok("WATCH", key)
+        self.cluster.migrate_slot(harness.slot_of(key), self.cluster.primary_of(1))
+        self.assertEqual(self.exec_of(c, key), [1])
+
     def test_failover_aborts_transaction(self):
         key = self.cluster.key(2, "failover")
         c = self.watch(key)
