@@ -18,6 +18,8 @@ from redis.backoff import ConstantBackoff
 OPTIONS = json.loads(sys.argv[1])
 ADDRESSES = itertools.cycle(OPTIONS["addresses"])
 ATTEMPTS, PAUSE_S = 600, 0.1
+BACKLOG_MAX = 30  # on a busy host, the worker is slower than the producers
+backlog = set()
 
 
 def report(event, text):
@@ -56,18 +58,22 @@ def new_client():
 
 
 async def record(context):
+    backlog.discard(context["job_id"])
     report("ran", context["job_id"])
 
 
 async def produce(stopped):
     client = new_client()
     while not stopped.done():
+        await asyncio.sleep(1 / OPTIONS["rate"])
+        if len(backlog) >= BACKLOG_MAX:
+            continue
         job = uuid.uuid4().hex
+        backlog.add(job)
         if await client.enqueue_job("record", _job_id=job):
             report("enqueued", job)
         else:
             report("failure", "the new job %s was rejected as a duplicate" % job)
-        await asyncio.sleep(1 / OPTIONS["rate"])
 
 
 async def reporting_exceptions(work):

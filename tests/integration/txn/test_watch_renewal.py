@@ -6,7 +6,7 @@ import pytest
 
 from application_load import ApplicationLoad
 from family_harness import DEL, SET, MovesTest
-from harness import HOST, slot_of, wait_until
+from harness import HOST, Worker, slot_of, wait_until
 from held_transactions import blocked_clients, multi, send
 
 INCR = "return redis.call('INCR', KEYS[1])"
@@ -68,6 +68,38 @@ class Renewal(MovesTest):
     def test_family_changes(self):
         for change in (SET, DEL):
             self.check(lambda change=change: self.c.ok(*change), ["app:1:a", "app:1:b", "app:2:c"], [0])
+
+    def test_learned_family(self):
+        for change in (("LEARN", "bullmq", "bull:mail", "PAUSE", 10000), ("DEL", "bull:mail")):
+            self.check(lambda change=change: self.c.ok("KEYWAY", "FAMILY", *change), ["bull:mail:a", "bull:mail:b", "other:"], [0])
+
+    def test_each_contended_key_has_one_winner(self):
+        """All clients try to create the same keys in the same order, in one slot or across slots."""
+
+        def claim(number, c):
+            wins = []
+            for key in map("app:1:{}".format, itertools.count()):
+                if self.stopping.is_set():
+                    return wins
+                c.ok("WATCH", key, *["app:2:never"] * (number == 0))
+                if c.ok("EXISTS", key):
+                    c.ok("UNWATCH")
+                    continue
+                self.stopping.wait(0.01)
+                reply = c.pipeline(multi(("INCR", key), *[("EXISTS", "other")] * (number % 2)))[-1]
+                self.assertIn(reply, (None, [1], [1, 0]))
+                self.assertEqual(c("GET", key), b"1", reply)  # nil means that another client has won
+                wins += [key] * bool(reply)
+
+        workers = [Worker(claim, number, self.connect(number // 2)) for number in range(4)]
+        for change in (SET, DEL):
+            self.healthy()
+            self.c.ok(*change)
+            self.migrate([slot_of("1"), slot_of("other")])
+            for shard in (0, 1):
+                self.fail_over(shard)
+        self.stopping.set()
+        self.assertCountEqual([key.encode() for worker in workers for key in worker.finish()], self.c.ok("KEYS", "app:*"))
 
     def test_intact_watches_stay_exact(self):
         """Only the first key loses its watch."""
