@@ -143,10 +143,15 @@ bool kw_cli_node_is_out_of_sync(const redisReply *node) {
     return strcmp(sync, kw_sync_name(KW_SYNC_OUT)) == 0 || strcmp(sync, kw_sync_name(KW_SYNC_JOINING)) == 0;
 }
 
+bool kw_cli_node_is_saving(const redisReply *node) {
+    return strcmp(kw_redis_map_string(node, "sync"), KW_SYNC_SAVING_NAME) == 0;
+}
+
 struct kw_cli_age kw_cli_data_age(const redisReply *entry) {
-    struct kw_cli_age age = {"an unknown amount"};
+    struct kw_cli_age age = {"an unknown amount of writes"};
     long long ms = kw_redis_map_int(entry, "stale_ms", -1);
-    if (ms >= 0) (void)snprintf(age.text, sizeof(age.text), "up to %llds", (ms + 999) / 1000);
+    if (ms == 0) return (struct kw_cli_age){"no writes"};
+    if (ms > 0) (void)snprintf(age.text, sizeof(age.text), "up to %llds of writes", (ms + 999) / 1000);
     return age;
 }
 
@@ -155,7 +160,7 @@ static const redisReply *find_out_of_sync(const redisReply *nodes, const char *i
         bool selected = id == NULL || strcmp(kw_redis_map_string(node, "id"), id) == 0 ||
                         strcmp(kw_redis_map_string(node, "primary"), id) == 0;
         bool counts = even_unreachable || kw_redis_map_int(node, "reachable", -1) != 0;
-        if (selected && counts && kw_cli_node_is_out_of_sync(node)) return node;
+        if (selected && counts && (kw_cli_node_is_out_of_sync(node) || kw_cli_node_is_saving(node))) return node;
     }
     return NULL;
 }

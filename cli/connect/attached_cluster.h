@@ -43,9 +43,12 @@ bool kw_cli_cluster_is_primary(const redisReply *node);
 
 /* Returns true for a replica that is not in its shard's in-sync set, unless the service keeps no sets. */
 bool kw_cli_node_is_out_of_sync(const redisReply *node);
-/* Formats the `stale_ms` of a node or a shard as "up to 12s" or "an unknown amount". */
+/* Returns true for an in-sync replica that has yet to save a full synchronization to its append-only file. */
+bool kw_cli_node_is_saving(const redisReply *node);
+/* Formats the `stale_ms` of a node or a shard as "no writes", "up to 12s of writes" or "an unknown amount of writes".
+ */
 struct kw_cli_age {
-    char text[32];
+    char text[48];
 } kw_cli_data_age(const redisReply *entry);
 /*
  * Waits up to 10 seconds until the reachable replicas are in their in-sync sets. `id` selects one replica, or those of

@@ -230,7 +230,7 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
     } else if (stale) {
         kw_str_printf(out,
                       "is unreachable, and no replica is in sync. Restart it. If it is lost, `keyway-cli failover %zu "
-                      "--force` promotes a replica, and loses %s of writes from before the failure.",
+                      "--force` promotes a replica, and loses %s from before the primary last responded.",
                       kw_cli_shard_number(shard), kw_cli_data_age(shard).text);
     } else if (replica_up && kw_redis_map_string(shard, "blocked")[0] != '\0') {
         kw_str_printf(out,
@@ -396,7 +396,7 @@ static const char *node_state_name(const redisReply *node) {
     if (reachable != 1) return reachable == 0 ? "unreachable" : "?";
     const char *lease = kw_redis_map_string(node, "lease");
     if (strcmp(lease, "expired") == 0 || strcmp(lease, "waiting") == 0) return "no lease";
-    return kw_cli_node_is_out_of_sync(node) ? sync : "ok";
+    return kw_cli_node_is_out_of_sync(node) || kw_cli_node_is_saving(node) ? sync : "ok";
 }
 
 /* Adds a node's row. `shard` is NULL for a node that owns no slots. */

@@ -103,7 +103,9 @@ static void report_success(const struct kw_cli_context *cli, const char *old, co
     }
     (void)printf("Promoted %s to primary, replacing %s. Writes were paused for less than %llums.\n", promoted, old,
                  took_ms + 1);
-    if (stale) (void)printf("It was not in sync, so %s of writes may have been lost.\n", kw_cli_data_age(before).text);
+    if (stale)
+        (void)printf("It was not in sync. It lacks %s from before the old primary last responded.\n",
+                     kw_cli_data_age(before).text);
 }
 
 /* ---- Request */

@@ -91,12 +91,16 @@ struct kw_topo_view *kw_disc_hint_source(const struct kw_topo_view *hint, bool i
 }
 
 void kw_disc_hint_mark_in_sync(const struct kw_topo_view *hint, struct kw_topology *topo) {
-    for (unsigned i = 0; i < topo->node_count; i++) topo->nodes[i].sync = KW_SYNC_UNKNOWN;
+    for (unsigned i = 0; i < topo->node_count; i++) {
+        topo->nodes[i].sync = KW_SYNC_UNKNOWN;
+        topo->nodes[i].has_peers = false;
+    }
     for (unsigned i = 0; hint && i < hint->node_count; i++) {
         int index = kw_topology_find_id(topo, hint->nodes[i].id);
-        int primary = index < 0 ? -1 : topo->nodes[index].primary_index;
-        if (primary >= 0 && strcmp(topo->nodes[primary].id, hint->nodes[i].primary_id) == 0)
-            topo->nodes[index].sync = hint->nodes[i].sync;
+        int primary = kw_topology_find_id(topo, hint->nodes[i].primary_id);
+        if (index < 0 || primary < 0) continue;
+        topo->nodes[index].has_peers = topo->nodes[primary].has_peers = true;
+        if (topo->nodes[index].primary_index == primary) topo->nodes[index].sync = hint->nodes[i].sync;
     }
 }
 

@@ -8,7 +8,6 @@
 
 enum {
     CAUGHT_UP_MS = KW_SYNC_LAG_MS / 2, /* less than the lag that removes it, so that a slow replica does not flap */
-    SAMPLE_MS = KW_SYNC_LOSS_S * 1000 / (KW_SYNC_SAMPLES - 2),
     STALL_MS = KW_SYNC_LAG_MS * 3 / 4, /* a longer gap between samples is not the replica's fault */
     /* By then, every proxy either has the map or knows that it has lost the service. */
     ANNOUNCE_MS = KW_HEARTBEAT_OVERDUE_MS,
@@ -61,37 +60,66 @@ static bool is_behind(const struct kw_sync_watch *watch, const struct kw_sync_in
             input->replica_ms >= input->unlinked_ms + KW_SYNC_LAG_MS);
 }
 
+/*
+ * After a full sync, the append-only file has the earlier data until it is rewritten. A replica that restarts before
+ * then must not pass for a complete copy. The module notes that in its lease file, so such a replica need not wait.
+ */
+static bool can_vouch_for_its_file(const struct kw_node_info *replica) {
+    if (!replica || kw_node_info_has_failed(replica, KW_SAFETY_LEASE_FILE)) return false;
+    return replica->lease == KW_LEASE_HELD || (!replica->aof_rewriting && !replica->aof_stale);
+}
+
+/*
+ * Returns true if a joining replica has every step of a transaction that did not wait for it. Without this rule, a
+ * proxy with the previous map could commit a step on the primary alone. The primary then fails, the replica is promoted
+ * without that step, and the transaction is torn.
+ *
+ * A shard's only replica need not wait for the map to reach the proxies. A proxy that knows of no member asks the
+ * primary after each step whether its lease has one (proxy/txn/replica_wait.c).
+ */
+static bool has_every_transaction(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
+    if (watch->reached_ms >= watch->since_ms + ANNOUNCE_MS) return true;
+    bool is_known_pair = input->paired_ms && watch->reached_ms >= input->paired_ms + ANNOUNCE_MS;
+    return is_known_pair && watch->guarding_ms && watch->reached_ms > watch->guarding_ms;
+}
+
+/* A grant from this leader has voided any delayed one that omits the replica. */
+static void track_lease(struct kw_sync_watch *watch, const struct kw_sync_input *input) {
+    bool guards_lease = input->granted_ms >= watch->since_ms && input->confirmed;
+    if (!guards_lease) {
+        watch->guarding_ms = 0;
+    } else if (!watch->guarding_ms) {
+        watch->guarding_ms = input->primary_ms;
+    }
+}
+
 static enum kw_sync next_sync(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
     if (input->replica && input->replica->diverged) return KW_SYNC_OUT;
     /* Its promotion would mix the primaries, and a migration from Redis to Valkey can lose keys. */
     if (input->replica && kw_node_info_products_differ(input->replica, input->primary)) return KW_SYNC_OUT;
     bool caught_up = watch->reached_ms >= watch->since_ms && input->now_ms - watch->reached_ms < CAUGHT_UP_MS;
-    /* After a full sync, the append-only file has the earlier data until it is rewritten. */
-    bool has_saved = input->replica && !input->replica->aof_rewriting && !input->replica->aof_stale;
+    bool is_ready = caught_up && can_vouch_for_its_file(input->replica);
     if (input->sync == KW_SYNC_OUT) {
         bool can_promise = !input->leased || (input->replica && input->replica->lease == KW_LEASE_HELD);
-        return caught_up && can_promise && has_saved ? KW_SYNC_JOINING : KW_SYNC_OUT;
+        return is_ready && can_promise ? KW_SYNC_JOINING : KW_SYNC_OUT;
     }
     if (is_behind(watch, input)) return KW_SYNC_OUT;
-    /* A grant from this leader has voided any delayed one that omits the replica. */
-    bool guards_lease = !input->leased || (input->granted_ms >= watch->since_ms && input->confirmed);
-    bool announced = watch->reached_ms >= watch->since_ms + ANNOUNCE_MS;
-    return caught_up && has_saved && guards_lease && announced ? KW_SYNC_IN : input->sync;
+    bool guards_lease = !input->leased || watch->guarding_ms;
+    return is_ready && guards_lease && has_every_transaction(watch, input) ? KW_SYNC_IN : input->sync;
 }
 
-static void add_sample(struct kw_sync_watch *watch, const struct kw_sync_input *input) {
-    if (input->primary_ms < watch->samples[0].at_ms + SAMPLE_MS) return;
-    memmove(watch->samples + 1, watch->samples, sizeof(watch->samples) - sizeof(watch->samples[0]));
-    watch->samples[0].at_ms = input->primary_ms;
-    watch->samples[0].offset = input->primary->offset;
+/* A transaction waits for the primary's current offset. Without one, the member may lack the PINGs at the end. */
+static long long offset_to_owe(const struct kw_sync_input *input, bool covers) {
+    long long offset = kw_write_history_offset_at(input->writes, input->primary_ms);
+    if (covers || offset < 0) offset = input->primary->offset;
+    return offset < input->owed_offset ? input->owed_offset : offset + 1;
 }
 
-long long kw_sync_owed_after_exit(const struct kw_sync_watch *watch, long long owed_offset, uint64_t exited_ms) {
-    for (unsigned i = 0; i < KW_SYNC_SAMPLES && watch->lagging_ms && !watch->may_cover; i++) {
-        bool suffices = watch->samples[i].at_ms && watch->samples[i].at_ms + KW_SYNC_LOSS_S * 1000ULL >= exited_ms;
-        if (suffices && watch->samples[i].offset < owed_offset) owed_offset = watch->samples[i].offset + 1;
-    }
-    return owed_offset;
+long long kw_sync_owed_after_exit(const struct kw_sync_watch *watch, const struct kw_write_history *writes,
+                                  long long owed_offset, uint64_t exited_ms) {
+    if (!watch->lagging_ms || watch->may_cover) return owed_offset;
+    long long offset = kw_write_history_offset_at(writes, exited_ms - KW_SYNC_LOSS_S * 1000ULL);
+    return offset >= 0 && offset < owed_offset ? offset + 1 : owed_offset;
 }
 
 struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_input *input) {
@@ -109,7 +137,7 @@ struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_s
         watch->expired_ms = input->primary_ms; /* the primary's own stall is no fault of the extensions */
     }
     compare_offsets(watch, input);
-    add_sample(watch, input);
+    track_lease(watch, input);
     struct kw_sync_place place = {.sync = next_sync(watch, input)};
     if (place.sync != KW_SYNC_IN || input->sync != KW_SYNC_IN) return place;
     place.extends = needs_extension(watch, input) && watch->extended_info_ms != input->primary_ms;
@@ -118,8 +146,7 @@ struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_s
         watch->may_cover |= place.covers;
         watch->extended_ms = input->now_ms;
         watch->extended_info_ms = input->primary_ms;
-        place.owed_offset =
-            input->primary->offset < input->owed_offset ? input->owed_offset : input->primary->offset + 1;
+        place.owed_offset = offset_to_owe(input, place.covers);
     } else if (watch->reached_ms < watch->extended_ms + KW_SYNC_EXTENSION_MS) {
         place.owed_offset = input->owed_offset;
     }

@@ -6,7 +6,7 @@
  * them for about a second, or has rejected one. The failure of a primary therefore never shrinks its set. A replica
  * joins in two steps, so that the proxies and the primary's lease depend on it before it can be promoted.
  *
- * The last member gets more time if it is merely busy, because the shard would otherwise have no failover. The leader
+ * The last member gets more time unless it has exited, because the shard would otherwise have no failover. The leader
  * then extends the primary's lease for it. It first records the primary's offset in the map, and the member can be
  * promoted only if it has reached that offset. It then lacks no more than any other member, and a transaction can take
  * that offset for the member's acknowledgment.
@@ -15,6 +15,7 @@
  */
 #pragma once
 
+#include "cluster/failover/write_history.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/topology/topology.h"
 
@@ -22,7 +23,8 @@ enum {
     KW_SYNC_MEMBERS_MAX = 15, /* a promoted replica's lease also lists the old primary */
     KW_SYNC_LAG_MS = 1000,
     KW_SYNC_LOSS_S = 2, /* the most that a member lacks of its primary's writes */
-    KW_SYNC_SAMPLES = 12,
+    /* How long the last member may lag while its host does not respond. Transactions are slower until it has left. */
+    KW_SYNC_UNREACHABLE_MS = 5000,
     KW_SYNC_EXTENSION_MS = 1850, /* a lease (module/lease/rule.h), and a margin for the rates of the clocks */
 };
 
@@ -39,24 +41,23 @@ struct kw_sync_watch {
     uint64_t extended_info_ms; /* of the primary's INFO on which that decision rested */
     uint64_t expired_ms;       /* since when its running primary has had no lease despite the extensions; or 0 */
     bool may_cover;            /* since `lagging_ms`, an extension may have let a transaction go on */
-    struct {
-        uint64_t at_ms;
-        long long offset;
-    } samples[KW_SYNC_SAMPLES]; /* of the primary's offset, from the last two seconds; the latest comes first */
+    uint64_t guarding_ms;      /* of the first INFO in which the lease has depended on this joining replica; or 0 */
 };
 
 struct kw_sync_input {
     uint64_t now_ms;
-    enum kw_sync sync;                  /* in the committed map */
-    const struct kw_node_info *primary; /* borrowed; latest INFO */
-    const struct kw_node_info *replica; /* borrowed; NULL if there is none */
-    uint64_t primary_ms, replica_ms;    /* when they were requested */
-    uint64_t unlinked_ms;               /* when the replica lost its link; otherwise 0 */
-    bool leased;                        /* the primary has a lease, or is about to get one */
-    uint64_t granted_ms;                /* send time of the grant that the next two fields refer to; 0 if none */
-    bool confirmed, overdue;            /* the primary's verdict on this member */
-    long long owed_offset;              /* in the committed map */
-    uint64_t may_lag_ms;                /* for how long it may stay a member although it is overdue */
+    enum kw_sync sync;                     /* in the committed map */
+    const struct kw_node_info *primary;    /* borrowed; latest INFO */
+    const struct kw_node_info *replica;    /* borrowed; NULL if there is none */
+    uint64_t primary_ms, replica_ms;       /* when they were requested */
+    uint64_t unlinked_ms;                  /* when the replica lost its link; otherwise 0 */
+    bool leased;                           /* the primary has a lease, or is about to get one */
+    uint64_t granted_ms;                   /* send time of the grant that the next two fields refer to; 0 if none */
+    bool confirmed, overdue;               /* the primary's verdict on this member */
+    long long owed_offset;                 /* in the committed map */
+    uint64_t may_lag_ms;                   /* for how long it may stay a member although it is overdue */
+    uint64_t paired_ms;                    /* since when the shard has had slots and only these two nodes; or 0 */
+    const struct kw_write_history *writes; /* borrowed; of the primary */
 };
 
 struct kw_sync_place {
@@ -73,7 +74,8 @@ struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_s
  * Returns the first offset that a member may lack if its primary had exited by `exited_ms`. That can be less than
  * `owed_offset`, which also allows for the rest of a lease. It is 0 only if `owed_offset` is.
  */
-long long kw_sync_owed_after_exit(const struct kw_sync_watch *watch, long long owed_offset, uint64_t exited_ms);
+long long kw_sync_owed_after_exit(const struct kw_sync_watch *watch, const struct kw_write_history *writes,
+                                  long long owed_offset, uint64_t exited_ms);
 
 /* Returns the short form of a replication ID that the slot map stores for a member. */
 uint64_t kw_sync_history(const char *replication_id);

@@ -52,7 +52,7 @@ enum lead kw_candidate_lead(const struct kw_failover_input *input, const struct 
     const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
     const struct kw_replication_position *recovered = &input->nodes[replica->primary_index].recovered;
     if (primary->loading) return LEAD_POSSIBLE;
-    if (info->keys > 0 && primary->keys == 0) return LEAD_CERTAIN;
+    if (info->keys > 0 && kw_failover_may_be_emptied(primary)) return LEAD_CERTAIN;
     if (info->diverged && !is_blank(info)) return find_lead_of_diverged(input, replica);
     bool member = replica->sync == KW_SYNC_IN;
     enum lead lead = primary->aof_offset < 0 ? find_lead_over_short_file(input, replica) : LEAD_NONE;
@@ -89,8 +89,11 @@ static const char *check_membership(const struct kw_failover_input *input, const
     if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose writes of any age";
     if (info->offset + 1 < node->owed_offset)
         return "its replica has fallen behind, and may lack more than 2 seconds of writes";
-    if (!kw_witness_is_valid(info))
-        return lead == LEAD_CERTAIN ? NULL : "its in-sync replicas have restarted, and may have lost data";
+    if (!kw_witness_is_valid(info)) {
+        /* A member that restarts before the rewrite that follows a full sync loads data of any age. */
+        bool has_best_file = lead == LEAD_CERTAIN && !info->aof_stale;
+        return has_best_file ? NULL : "its in-sync replicas have restarted, and may have lost data";
+    }
     /* Repeated takeovers outdate the recorded history. A full sync, perhaps from a foreign node, clears replid2. */
     bool has_continued = info->replid2[strspn(info->replid2, "0")] != '\0';
     if (has_continued && info->order.synced_term && info->order.synced_term == input->nodes[node->primary_index].term)

@@ -10,6 +10,16 @@ bool kw_failover_has_its_data(const struct kw_failover_input *input, const struc
     return primary->aof_offset > 0 || (primary->keys > 0 && !input->durable);
 }
 
+/*
+ * A primary whose data directory is lost restarts without keys, and its replicas must not copy that. But a shard of
+ * sessions or rate limiters is empty too if its keys have expired while it was down. Its replicas still have those
+ * keys, because only a primary deletes them. The proof of a complete file tells the two apart.
+ */
+bool kw_failover_may_be_emptied(const struct kw_node_info *primary) {
+    bool is_proved_complete = primary->aof_offset > 0 && !primary->aof_stale;
+    return primary->keys == 0 && !is_proved_complete;
+}
+
 /* A replica that is merely busy still has what a power failure may have cost its primary, so it is worth the wait. */
 static bool may_serve_without(const struct kw_failover_input *input, const struct kw_node_info *primary,
                               const struct kw_failover_node *replica) {
@@ -24,7 +34,7 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
                      const struct kw_failover_node *primary) {
     const struct kw_node_info *own = primary->info, *info = replica->info;
     bool member = replica->sync == KW_SYNC_IN, needed = member || input->durable;
-    bool lost_data = own->keys == 0 || own->aof_stale, in_doubt = lost_data || !own->aof_enabled;
+    bool lost_data = kw_failover_may_be_emptied(own) || own->aof_stale, in_doubt = lost_data || !own->aof_enabled;
     bool any_loss = input->max_loss_s < 0;
     if (replica->health == KW_HEALTH_GONE) {
         if (replica->volatile_only) return false;
@@ -39,7 +49,7 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
     if (!info || info->loading || replica->info_ms < primary->health_ms) return needed || in_doubt;
     /* Such a member becomes a replica again only after its primary serves, so waiting for it would never end. */
     if (is_abandoned(replica) && !input->op && !kw_candidate_may_resume(input, replica))
-        return own->keys == 0 ? info->keys > 0 : !kw_failover_has_its_data(input, own);
+        return kw_failover_may_be_emptied(own) ? info->keys > 0 : !kw_failover_has_its_data(input, own);
     if (!kw_node_info_is_replica(info)) return member || (info->keys > 0 && lost_data);
     enum lead lead = kw_candidate_lead(input, replica);
     if (!needed) return lead == LEAD_CERTAIN || (lead == LEAD_POSSIBLE && !any_loss);

@@ -140,6 +140,9 @@ bool kw_failover_find_order(struct kw_failover_next *next, const struct kw_failo
  */
 bool kw_failover_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary);
 
+/* Returns true if a restarted primary has no keys, and may have lost them. */
+bool kw_failover_may_be_emptied(const struct kw_node_info *primary);
+
 /*
  * Returns true if the restarted primary at that index may serve again, and be copied: no replica is about to replace
  * it, and none may have data that it has lost.

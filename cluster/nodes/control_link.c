@@ -430,9 +430,12 @@ static void link_fail(struct kw_control_link *link, int err, const char *fmt, ..
     } else {
         link->slow_handshakes = 0;
     }
+    uint64_t pause_ms = kw_backoff_next(&link->backoff, kw_clock_us());
+    bool redials = link->state == DIALING && link->opts.redial_ms;
+    if (redials && pause_ms > link->opts.redial_ms) pause_ms = link->opts.redial_ms;
     disconnect(link);
     KW_SM_MOVE(&link_sm, link, state, WAITING);
-    uv_timer_start(&link->timer, on_timer, kw_backoff_next(&link->backoff, kw_clock_us()), 0);
+    uv_timer_start(&link->timer, on_timer, pause_ms, 0);
     pending_fail_all(link);
     if (link->state == WAITING && link->opts.on_down) link->opts.on_down(link->opts.ctx, err, why, was_up);
 }

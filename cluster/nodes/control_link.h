@@ -39,11 +39,12 @@ struct kw_control_link_options {
     enum kw_tls_peer peer;                   /* peer type, which selects the TLS settings; 0 is a Redis node */
     const struct kw_control_link_auth *auth; /* borrowed for the life of the link; may be NULL */
     unsigned connect_timeout_ms;             /* covers resolve, connect, AUTH and PING; default 500 */
-    unsigned command_timeout_ms;             /* default 1000; a timeout drops the connection */
-    bool any_reply;                          /* treat the node as up even if it rejects the credentials */
-    bool moves_keys;                         /* for a slot migration or a family change; see link_faults.h */
-    size_t reply_max;                        /* bytes per reply (default 8 MiB); a larger reply drops the connection */
-    void (*on_up)(void *ctx);                /* may be NULL, as may on_down */
+    unsigned redial_ms;          /* limits the backoff while no connection can be opened; 0: no extra limit */
+    unsigned command_timeout_ms; /* default 1000; a timeout drops the connection */
+    bool any_reply;              /* treat the node as up even if it rejects the credentials */
+    bool moves_keys;             /* for a slot migration or a family change; see link_faults.h */
+    size_t reply_max;            /* bytes per reply (default 8 MiB); a larger reply drops the connection */
+    void (*on_up)(void *ctx);    /* may be NULL, as may on_down */
     /* The connection was lost (`was_up`) or an attempt failed. `why` is for logs. A retry is already scheduled. */
     void (*on_down)(void *ctx, int err, const char *why, bool was_up);
     void *ctx;

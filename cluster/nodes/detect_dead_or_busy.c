@@ -397,6 +397,7 @@ static void connect_node(struct monitor *monitor) {
         .port = monitor->probe.port,
         .auth = prober->options.auth,
         .command_timeout_ms = 2 * (unsigned)*prober->options.down_after_ms,
+        .redial_ms = PING_MS, /* a shard may have no failover until the leader sees its replica again */
         .on_up = on_up,
         .on_down = on_down,
         .ctx = monitor,

@@ -149,7 +149,7 @@ static bool node_equal(const struct kw_topo_node *a, const struct kw_topo_node *
            a->reachable == b->reachable && a->replaced == b->replaced && a->fenced == b->fenced &&
            a->leaving == b->leaving && a->suspect == b->suspect && a->has_open_slots == b->has_open_slots &&
            a->primary_index == b->primary_index && a->config_epoch == b->config_epoch && a->sync == b->sync &&
-           a->void_epoch == b->void_epoch;
+           a->has_peers == b->has_peers && a->void_epoch == b->void_epoch;
 }
 
 bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b) {

@@ -24,6 +24,10 @@ enum kw_sync {
     KW_SYNC_IN,      /* a member: it can be promoted automatically */
 };
 
+/* KEYWAY NODES reports this for a member that would lose its data in a restart, because it has not saved a full sync.
+ */
+#define KW_SYNC_SAVING_NAME "saving"
+
 /* Returns a static word for logs and replies. */
 static inline const char *kw_sync_name(enum kw_sync sync) {
     static const char *const names[] = {"unknown", "out-of-sync", "joining", "in-sync"};
@@ -49,6 +53,7 @@ struct kw_topo_node {
     bool has_open_slots;    /* it reports that it is migrating or importing a slot */
     bool reachable;         /* the node responds on its control link, and is still a member */
     bool replaced;          /* a former primary that has not rejoined its shard, according to the slot map */
+    bool has_peers;         /* the slot map lists another node in its shard, in whichever role */
     enum kw_sync sync;      /* from the latest slot map; unknown while the metadata service is unreachable */
     int primary_index;      /* index of a replica's primary; its own for a primary; -1 if unknown */
     unsigned slot_count;    /* number of slots owned */

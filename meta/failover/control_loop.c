@@ -52,10 +52,11 @@ static bool is_importing_first_slots(const struct kw_failover *failover, unsigne
 static long long behind_ms(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
     if (!node->left_ms || node->primary_index < 0) return -1;
+    uint64_t complete_ms = kw_failover_complete_until_ms(failover, index);
     const struct kw_failover_node_state *primary = &failover->node_states[node->primary_index];
     uint64_t until_ms = kw_clock_wall_us() / 1000;
     if (primary->health == KW_HEALTH_GONE || primary->was_busy) until_ms -= kw_clock_ms() - primary->health_ms;
-    return until_ms > node->left_ms ? (long long)(until_ms - node->left_ms) : 0;
+    return until_ms > complete_ms ? (long long)(until_ms - complete_ms) : 0;
 }
 
 /* A primary that has restarted may still have all of its writes, so the member does not get off with fewer. */
@@ -65,7 +66,8 @@ static long long owed_offset(const struct kw_failover *failover, unsigned index)
     const struct kw_failover_node_state *primary = &failover->node_states[node->primary_index];
     if (primary->health != KW_HEALTH_GONE || kw_failover_has_restarted(failover, (unsigned)node->primary_index))
         return node->owed_offset;
-    return kw_sync_owed_after_exit(&failover->node_states[index].watch, node->owed_offset, primary->health_ms);
+    return kw_sync_owed_after_exit(&failover->node_states[index].watch, &primary->writes, node->owed_offset,
+                                   primary->health_ms);
 }
 
 static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {

@@ -32,8 +32,9 @@ static int shard_of(const struct kw_failover *failover, unsigned index) {
 static bool is_node_idle(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
     const struct kw_probe *probe = kw_failover_probe_at(failover, index);
-    return probe && probe->info_ms && probe->health == KW_HEALTH_UP && !probe->info.followers && !node->failed &&
-           !kw_failover_is_unavailable(failover, node->id) && (node->primary || node->sync == KW_SYNC_IN);
+    return probe && probe->info_ms && probe->health == KW_HEALTH_UP && !probe->info.followers &&
+           !probe->info.aof_stale && !node->failed && !kw_failover_is_unavailable(failover, node->id) &&
+           (node->primary || node->sync == KW_SYNC_IN);
 }
 
 /* Returns true if no shard is degraded, and no failover, migration, backup, restore or failover pause is active. */

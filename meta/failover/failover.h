@@ -115,8 +115,11 @@ unsigned kw_durability_weakest(const struct kw_meta_state *state);
  */
 long long kw_failover_pause_left_ms(const struct kw_meta_state *state);
 
-/* Returns the Unix time until which primary `id` may have served, as this node saw it. It stops during an outage. */
-uint64_t kw_failover_served_until_ms(const struct kw_failover *failover, const char *id);
+/*
+ * Returns how many milliseconds of writes replica `id` lacks, up to its primary's last report. The result does not grow
+ * during an outage. It is 0 only if the replica has every reported write, and -1 if it is unknown.
+ */
+long long kw_failover_data_age_ms(const struct kw_failover *failover, const char *id);
 
 /* Returns true if the leader has found that replica `id` cannot catch up without a full synchronization. */
 bool kw_failover_is_stuck(const struct kw_failover *failover, const char *id);

@@ -10,6 +10,7 @@
  * Each grant carries the order for the node's shard: the term and the primary that the map records.
  */
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -20,9 +21,11 @@
 #include "cluster/redis_reply.h"
 #include "meta/failover/internal.h"
 #include "meta/failover/migration_handover.h"
-#include "meta/state/operations.h"
 
-enum { LAGGING_POLL_MS = 25 }; /* for the primary's offset, while transactions wait for extensions */
+enum {
+    FAST_POLL_MS = 25,   /* while transactions wait for extensions, or a shard waits for its first member */
+    RETURNING_MS = 3000, /* a replica that takes longer to synchronize is polled at the normal rate */
+};
 enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, GRANT_ARGS = 8, PREPARE_ARGS = 4 };
 enum { PEERS_MAX = 64 }; /* as in module/lease/order.h */
 
@@ -301,20 +304,30 @@ static void set_place(struct kw_map_node *node, struct kw_sync_place place, uint
     node->history = place.sync == KW_SYNC_IN ? history : 0;
 }
 
-/* Migrations wait for every member, so no member may lag during one. */
-static bool may_lag(const struct kw_failover *failover, const struct shards *shards, int member,
-                    const struct kw_map *map) {
-    const struct kw_failover_node_state *node_state = &failover->node_states[member];
-    const struct kw_meta_state *state = kw_failover_state(failover);
-    int primary = map->nodes[member].primary_index;
+/* Returns true if the shard has a member other than `except`, which may be -1. */
+static bool has_member(const struct kw_map *map, const struct shards *shards, int primary, int except) {
     for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
-        if (i != member && map->nodes[i].sync == KW_SYNC_IN) return false;
+        if (i != except && map->nodes[i].sync == KW_SYNC_IN) return true;
     }
-    bool has_failed =
-        node_state->health == KW_HEALTH_GONE || (node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy);
+    return false;
+}
+
+/* Keys that are being moved wait for every member of their shards, and their clients wait with them. */
+static bool is_moving_keys(const struct kw_meta_state *state, int primary) {
     struct kw_arg change = kw_meta_state_value(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE);
-    return !has_failed && informed_probe(failover, member) && !kw_operations_is_migrating(state) &&
-           !kw_starts_with(change.data, change.len, "move "); /* its keys are frozen until it ends */
+    return kw_starts_with(change.data, change.len, "move ") || kw_handover_has_window(state, primary);
+}
+
+/* Returns for how long an overdue member may stay in its set. */
+static uint64_t may_lag_ms(const struct kw_failover *failover, const struct shards *shards, int member,
+                           const struct kw_map *map) {
+    const struct kw_failover_node_state *node_state = &failover->node_states[member];
+    int primary = map->nodes[member].primary_index;
+    if (node_state->health == KW_HEALTH_GONE || !informed_probe(failover, member)) return 0;
+    if (has_member(map, shards, primary, member) || is_moving_keys(kw_failover_state(failover), primary)) return 0;
+    uint64_t busy_ms = (uint64_t)failover->options.settings->busy_timeout_ms;
+    bool is_unreachable = node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy;
+    return is_unreachable && busy_ms > KW_SYNC_UNREACHABLE_MS ? KW_SYNC_UNREACHABLE_MS : busy_ms;
 }
 
 /* An extension must predate its quorum read. A newer one needs another commit, so replacing each would starve all. */
@@ -325,10 +338,33 @@ static bool may_replace_extension(const struct kw_failover *failover, const stru
 }
 
 /* Each poll leads to a new map, which must not compete with that of a failover. */
-static void poll_sooner(struct kw_failover *failover, const struct kw_probe *primary) {
+static void poll_sooner(struct kw_failover *failover, const struct kw_probe *probe) {
     if (failover->op_version) return;
-    if (kw_clock_ms() - primary->info_ms >= LAGGING_POLL_MS) kw_failover_query(failover, primary->id);
-    kw_task_schedule(&failover->task, LAGGING_POLL_MS);
+    if (kw_clock_ms() - probe->info_ms >= FAST_POLL_MS) kw_failover_query(failover, probe->id);
+    kw_task_schedule(&failover->task, FAST_POLL_MS);
+}
+
+/* Returns true if the replica is likely to join in a moment, and its shard has no failover until then. */
+static bool is_awaited(const struct kw_failover *failover, const struct shards *shards, int replica) {
+    const struct kw_map_node *node = &failover->map->nodes[replica];
+    if (has_member(failover->map, shards, node->primary_index, -1)) return false;
+    const struct kw_failover_node_state *node_state = &failover->node_states[replica];
+    uint64_t changed_ms = MAX(node_state->health_ms, node_state->watch.since_ms);
+    return kw_clock_ms() - changed_ms < RETURNING_MS;
+}
+
+static void track_pairs(struct kw_failover *failover, const struct shards *shards) {
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        uint64_t *paired_ms = &failover->node_states[i].paired_ms;
+        int primary = failover->map->nodes[i].primary_index;
+        int replica = primary < 0 ? -1 : shards->first[primary];
+        bool is_pair = replica >= 0 && shards->next[replica] < 0;
+        if (!is_pair || failover->node_states[primary].slots == 0) {
+            *paired_ms = 0;
+        } else if (!*paired_ms) {
+            *paired_ms = kw_clock_ms();
+        }
+    }
 }
 
 static void review_shard(struct kw_failover *failover, const struct shards *shards, int primary,
@@ -337,7 +373,9 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
     struct kw_failover_node_state *primary_state = &failover->node_states[primary];
     if (!probe || kw_node_info_is_replica(&probe->info) || is_failing_over(failover, primary)) return;
     bool restarted = probe->info.lease == KW_LEASE_WAITING;
-    if (restarted && !primary_state->kept) return;
+    /* The other metadata nodes may notice an exit first. The failure of a primary must not shrink its set. */
+    bool has_exited = restarted || primary_state->health == KW_HEALTH_GONE;
+    if (has_exited && !primary_state->kept) return;
     struct grant grant = describe_grant(failover, shards, primary);
     bool current = probe->info.lease_tag == grant.tag;
     bool pending = wants_lease(failover, shards, primary) &&
@@ -360,9 +398,11 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
             .confirmed = current && probe->info.lease_confirmed & bit,
             .overdue = current && probe->info.lease_overdue & bit,
             .owed_offset = node->owed_offset,
+            .paired_ms = MAX(primary_state->paired_ms, failover->node_states[i].paired_ms),
+            .writes = &primary_state->writes,
         };
-        if ((input.overdue || input.owed_offset) && may_lag(failover, shards, i, *fresh ? *fresh : failover->map))
-            input.may_lag_ms = (uint64_t)failover->options.settings->busy_timeout_ms;
+        if (input.overdue || input.owed_offset)
+            input.may_lag_ms = may_lag_ms(failover, shards, i, *fresh ? *fresh : failover->map);
         struct kw_sync_place place = {.sync = KW_SYNC_OUT};
         bool rebuilding = input.now_ms < failover->node_states[i].rebuild.excluded_until_ms;
         if (!restarted && !rebuilding) place = kw_sync_next(&failover->node_states[i].watch, &input);
@@ -375,6 +415,10 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
             memcpy(primary_state->extension.member, node->id, sizeof(node->id));
         }
         if (place.owed_offset && probe->info.awaits_replicas) poll_sooner(failover, probe);
+        if (replica && replica->health == KW_HEALTH_UP && is_awaited(failover, shards, i)) {
+            poll_sooner(failover, probe);
+            poll_sooner(failover, replica);
+        }
         bool follows = replica && strcmp(replica->info.replid, probe->info.replid) == 0;
         uint64_t history = follows || node->sync != KW_SYNC_IN ? kw_sync_history(probe->info.replid) : node->history;
         if (place.sync != node->sync || place.owed_offset != node->owed_offset ||
@@ -427,6 +471,7 @@ void kw_failover_review_in_sync(struct kw_failover *failover) {
     KW_ASSERT(failover->is_leader);
     if (!failover->prober) return;
     struct shards shards = list_shards(failover->map);
+    track_pairs(failover, &shards);
     review_sets(failover, &shards);
     review_leases(failover, &shards, kw_clock_ms());
     kw_free(shards.first);
@@ -440,8 +485,9 @@ void kw_failover_poll_replication(struct kw_failover *failover) {
         const struct kw_probe *primary = kw_failover_probe_at(failover, (unsigned)node->primary_index);
         if (!primary) continue;
         kw_failover_query(failover, primary->id);
-        if (node->sync != KW_SYNC_IN || node->owed_offset || primary->info.lease != KW_LEASE_HELD ||
-            is_failing_over(failover, node->primary_index))
+        const struct kw_probe *own = kw_failover_probe_at(failover, i);
+        bool is_settled = node->sync == KW_SYNC_IN && !node->owed_offset && own && !own->info.aof_stale;
+        if (!is_settled || primary->info.lease != KW_LEASE_HELD || is_failing_over(failover, node->primary_index))
             kw_failover_query(failover, node->id);
     }
 }

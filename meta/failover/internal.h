@@ -41,6 +41,8 @@ struct kw_failover_node_state {
     uint64_t served_ms;                  /* Unix time until which it was seen serving; followers track it too */
     uint64_t aborted_ms;                 /* when its last failover was canceled */
     uint64_t excused_ms;                 /* until then, a large key that it migrates explains why it is unresponsive */
+    struct kw_write_history writes;      /* of a primary; followers track it too */
+    uint64_t paired_ms;                  /* since when its shard has had slots and exactly two nodes; or 0 */
     struct kw_sync_watch watch;          /* of a replica */
     struct kw_failover_rebuild rebuild;  /* of a replica */
     uint64_t granted_ms;                 /* send time of this leader's last grant that the node accepted; 0 if none */
@@ -125,8 +127,15 @@ void kw_failover_update_health(struct kw_failover *failover, uint64_t now);
 void kw_failover_send_vote(struct kw_failover *failover);
 /* Transfers the leadership if another metadata node reaches more Redis nodes. */
 void kw_failover_check_reachability(struct kw_failover *failover);
+
+/* ---- data_age.c */
+
 /* Updates `served_ms` for every node. Call it once per tick. */
 void kw_failover_track_serving(struct kw_failover *failover);
+/* Adds the latest INFO of every primary to its `writes`. */
+void kw_failover_track_writes(struct kw_failover *failover);
+/* Returns the Unix time until which the replica at that index has its shard's writes, or 0 if that is unknown. */
+uint64_t kw_failover_complete_until_ms(const struct kw_failover *failover, unsigned index);
 
 /* ---- operation.c */
 

@@ -1,6 +1,7 @@
 /* Reads the recorded slot migration and derives what a failover needs to know about it. No I/O. */
 #include "meta/failover/migration_handover.h"
 
+#include "base/sm.h"
 #include "cluster/keyspace/family.h"
 #include "meta/state/operations.h"
 
@@ -75,17 +76,25 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
     kw_migration_op_deinit(&op);
 }
 
-bool kw_handover_is_open(const struct kw_meta_state *state, int shard) {
-    const struct kw_map *map = kw_meta_state_map(state);
+/* Returns the steps of the transfers that the shard takes part in, as a mask of KW_SM_BIT(). */
+static unsigned find_steps(const struct kw_meta_state *state, int shard) {
     struct kw_migration_op op = {0};
-    bool open = false;
-    if (!kw_operations_read_migration(&op, state)) return false;
+    unsigned steps = 0;
+    if (!kw_operations_read_migration(&op, state)) return 0;
     for (unsigned i = 0; i < op.transfer_count; i++) {
-        enum kw_migration_step step = kw_migration_op_step(&op, i);
-        open |= (step == KW_MIGRATION_CLAIM || step == KW_MIGRATION_ATOMIC) && involves(&op.transfers[i], map, shard);
+        if (involves(&op.transfers[i], kw_meta_state_map(state), shard))
+            steps |= KW_SM_BIT(kw_migration_op_step(&op, i));
     }
     kw_migration_op_deinit(&op);
-    return open;
+    return steps;
+}
+
+bool kw_handover_is_open(const struct kw_meta_state *state, int shard) {
+    return find_steps(state, shard) & (KW_SM_BIT(KW_MIGRATION_CLAIM) | KW_SM_BIT(KW_MIGRATION_ATOMIC));
+}
+
+bool kw_handover_has_window(const struct kw_meta_state *state, int shard) {
+    return find_steps(state, shard) & ~(KW_SM_BIT(KW_MIGRATION_READY) | KW_SM_BIT(KW_MIGRATION_ENDED));
 }
 
 bool kw_handover_is_target(const struct kw_meta_state *state, int shard) {

@@ -32,6 +32,9 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
 /* Returns true if slots of the primary with this index may be changing owner. */
 bool kw_handover_is_open(const struct kw_meta_state *state, int shard);
 
+/* Returns true if keys are being migrated from or to the primary with this index right now. */
+bool kw_handover_has_window(const struct kw_meta_state *state, int shard);
+
 /* Returns true if the running migration has slots left for the primary with this index. */
 bool kw_handover_is_target(const struct kw_meta_state *state, int shard);
 

@@ -70,12 +70,25 @@ bool kw_failover_accept_order(struct kw_failover *failover, const struct kw_fail
     return err == 0;
 }
 
+/*
+ * A former primary has the shard's writes up to the promotion. After a planned failover, it also replicates already,
+ * and the first lease of its successor lists it. It starts to join at once, because the shard may have no other
+ * replica.
+ */
+static void describe_former_primary(const struct kw_failover *failover, struct kw_map_node *node) {
+    const struct kw_probe *probe = kw_failover_probe(failover, node->id);
+    node->left_ms = kw_clock_wall_us() / 1000 - (kw_clock_ms() - failover->progress.since_ms);
+    if (failover->op.reason != KW_FAILOVER_PLANNED || !probe || !probe->info_ms) return;
+    if (kw_node_info_is_replica(&probe->info) && probe->info.lease == KW_LEASE_HELD) node->sync = KW_SYNC_JOINING;
+}
+
 /* If the map has changed in the meantime, nothing is committed and the step is repeated. */
 bool kw_failover_finish(struct kw_failover *failover, unsigned to) {
     KW_ASSERT(failover->op_version && to < failover->map->node_count);
     bool dead = failover->op.reason != KW_FAILOVER_PLANNED;
     int from = kw_map_find(failover->map, failover->op.from);
     struct kw_map *fresh = kw_map_promote(failover->map, from, to, failover->progress.epoch, dead);
+    if (from >= 0 && failover->map->nodes[from].primary) describe_former_primary(failover, &fresh->nodes[from]);
     bool sent = kw_failover_transition(failover, &failover->op, NULL, fresh, on_recorded, failover) == 0;
     kw_map_unref(fresh);
     return sent;

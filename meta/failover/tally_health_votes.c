@@ -13,7 +13,6 @@
 
 enum {
     VOTE_LAG_MS = 3000,        /* until every metadata node has noticed that a node responds again */
-    SERVING_MS = 1500,         /* a node that serves replies to INFO more often */
     BETTER_PEER_MS = 2000,     /* a vote may be older than the leader's own probes */
     TRANSFER_PAUSE_MS = 10000, /* between attempts to transfer the leadership */
 };
@@ -171,22 +170,4 @@ void kw_failover_vote(struct kw_failover *failover, uint64_t voter, struct kw_ar
     vote->inaccessible = inaccessible;
     kw_str_append(&vote->problem, problem.data, problem.len);
     kw_task_schedule(&failover->task, 0);
-}
-
-/* A node that was already down when this process first saw it may have served until then. */
-void kw_failover_track_serving(struct kw_failover *failover) {
-    uint64_t now = kw_clock_ms(), wall_ms = kw_clock_wall_us() / 1000;
-    for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        bool serves = probe && probe->health == KW_HEALTH_UP && probe->info_ms + SERVING_MS > now &&
-                      !probe->info.loading && !kw_node_info_is_fenced(&probe->info);
-        if (serves || !failover->node_states[i].served_ms)
-            failover->node_states[i].served_ms = wall_ms + KW_FAILOVER_TICK_MS;
-    }
-}
-
-uint64_t kw_failover_served_until_ms(const struct kw_failover *failover, const char *id) {
-    int index = failover ? kw_map_find(failover->map, id) : -1;
-    uint64_t served_ms = index < 0 ? 0 : failover->node_states[index].served_ms;
-    return served_ms ? served_ms : kw_clock_wall_us() / 1000;
 }

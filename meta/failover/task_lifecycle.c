@@ -24,7 +24,10 @@ static void remap_node_states(struct kw_failover *failover, struct kw_map *map) 
          * The observer can record a primary whose last INFO shows a replica of its predecessor. The planner would
          * conclude that it has stepped down, and return the shard to that predecessor.
          */
-        if (map->nodes[at].primary && !failover->map->nodes[i].primary) failover->ended_ms = kw_clock_ms();
+        if (!map->nodes[at].primary || failover->map->nodes[i].primary) continue;
+        failover->ended_ms = kw_clock_ms();
+        fresh[at].writes = (struct kw_write_history){0};
+        kw_failover_query(failover, map->nodes[at].id); /* transactions wait for its first grant */
     }
     unsigned *slots = kw_map_slot_counts(map);
     for (unsigned i = 0; i < map->node_count; i++) fresh[i].slots = slots[i];
@@ -73,6 +76,7 @@ static void load_map(struct kw_failover *failover) {
 
 static void on_task_timer(uv_timer_t *timer) {
     struct kw_failover *failover = timer->data;
+    kw_failover_track_writes(failover);
     if (failover->is_leader) {
         kw_failover_check_reachability(failover);
         kw_failover_mark_delegated(failover);
@@ -108,8 +112,8 @@ void kw_failover_update(struct kw_failover *failover) {
         failover->op_unsupported = false;
         for (unsigned i = 0; i < failover->map->node_count; i++) {
             struct kw_failover_node_state *node_state = &failover->node_states[i];
-            *node_state =
-                (struct kw_failover_node_state){.slots = node_state->slots, .served_ms = node_state->served_ms};
+            *node_state = (struct kw_failover_node_state){
+                .slots = node_state->slots, .served_ms = node_state->served_ms, .writes = node_state->writes};
         }
         kw_maintenance_set_map(failover->maintenance, is_leader ? failover->map : NULL);
         if (!is_leader) kw_lost_writes_prune(failover, NULL);

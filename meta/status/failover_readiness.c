@@ -20,10 +20,29 @@ long long kw_api_lag(const struct kw_api *api, const struct kw_map_node *node) {
     return ahead > offset ? ahead - offset : 0; /* the offsets are sampled at different times */
 }
 
+bool kw_api_is_in_sync(const struct kw_api *api, const struct kw_map_node *node) {
+    if (node->sync != KW_SYNC_IN || node->primary_index < 0) return false;
+    if (kw_api_offset(api, node) + 1 >= node->owed_offset) return true;
+    return !kw_failover_is_unavailable(api->failover, kw_api_slot_map(api)->nodes[node->primary_index].id);
+}
+
+const char *kw_api_sync_name(const struct kw_api *api, const struct kw_map_node *node) {
+    if (node->primary) return "";
+    if (node->sync != KW_SYNC_IN) return kw_sync_name(node->sync);
+    if (!kw_api_is_in_sync(api, node)) return kw_sync_name(KW_SYNC_OUT);
+    const struct kw_probe *probe = kw_failover_probe(api->failover, node->id);
+    bool is_saving = probe && probe->info.aof_stale && !kw_node_info_has_failed(&probe->info, KW_SAFETY_LEASE_FILE);
+    return is_saving ? KW_SYNC_SAVING_NAME : kw_sync_name(KW_SYNC_IN);
+}
+
 long long kw_api_stale_ms(const struct kw_api *api, const struct kw_map_node *node) {
-    if (node->primary || node->primary_index < 0 || node->sync == KW_SYNC_IN || node->left_ms == 0) return -1;
-    uint64_t end_ms = kw_failover_served_until_ms(api->failover, kw_api_slot_map(api)->nodes[node->primary_index].id);
-    return end_ms > node->left_ms ? (long long)(end_ms - node->left_ms) : 0;
+    if (node->primary || kw_api_is_in_sync(api, node)) return -1;
+    return kw_failover_data_age_ms(api->failover, node->id);
+}
+
+/* An unknown age counts as the highest. */
+static bool is_newer(const struct kw_api *api, const struct kw_map_node *one, const struct kw_map_node *than) {
+    return (unsigned long long)kw_api_stale_ms(api, one) < (unsigned long long)kw_api_stale_ms(api, than);
 }
 
 struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primary) {
@@ -33,12 +52,12 @@ struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primar
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
         if (node->primary || node->primary_index != (int)primary) continue;
         result.replicas++;
-        if (node->sync == KW_SYNC_IN) {
+        if (kw_api_is_in_sync(api, node)) {
             long long lag = kw_api_lag(api, node);
             result.in_sync++;
             if (lag >= 0 && (result.loss_bytes < 0 || lag < result.loss_bytes)) result.loss_bytes = lag;
         } else if (!kw_failover_is_unavailable(api->failover, node->id) &&
-                   (!result.best || node->left_ms > result.best->left_ms)) {
+                   (!result.best || is_newer(api, node, result.best))) {
             result.best = node;
         }
     }
@@ -47,6 +66,15 @@ struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primar
     if (result.in_sync > 0) result.best = NULL;
     if (result.best) result.stale_ms = kw_api_stale_ms(api, result.best);
     return result;
+}
+
+static void append_age(struct kw_str *out, long long stale_ms) {
+    if (stale_ms <= 0) {
+        kw_str_append_text(out, stale_ms == 0 ? "up to date" : "of unknown age");
+        return;
+    }
+    kw_api_append_duration(out, (uint64_t)stale_ms);
+    kw_str_append_text(out, " old");
 }
 
 void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_exposure *exposure, struct kw_str *out) {
@@ -60,8 +88,7 @@ void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_expo
         bool allowed = kw_failover_allows_loss(api->options.settings->failover_max_loss_s, exposure->stale_ms);
         const char *outcome = allowed ? "a failover with data loss" : "no automatic failover";
         kw_str_printf(out, "%s; the data of %s is ", outcome, kw_api_node_address(exposure->best).text);
-        if (exposure->stale_ms >= 0) kw_api_append_duration(out, (uint64_t)exposure->stale_ms);
-        kw_str_append_text(out, exposure->stale_ms >= 0 ? " old" : "of unknown age");
+        append_age(out, exposure->stale_ms);
     } else {
         bool paused = kw_failover_pause_left_ms(kw_api_state(api)) != 0;
         kw_str_append_text(out, paused ? "failover is paused; a forced one loses " : "a failover loses ");

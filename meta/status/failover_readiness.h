@@ -11,10 +11,11 @@
 long long kw_api_offset(const struct kw_api *api, const struct kw_map_node *node);
 /* Returns the bytes by which a node trails its primary, or -1 if that is unknown. */
 long long kw_api_lag(const struct kw_api *api, const struct kw_map_node *node);
-/*
- * Returns how many milliseconds of writes a replica outside the in-sync set may lack. Otherwise, or if unknown, -1.
- * The result does not grow while its primary is down.
- */
+/* Returns true for a member of the in-sync set, unless it lags and its primary is down, so that it cannot catch up. */
+bool kw_api_is_in_sync(const struct kw_api *api, const struct kw_map_node *node);
+/* Returns the field `sync` of KEYWAY NODES, as a static string. */
+const char *kw_api_sync_name(const struct kw_api *api, const struct kw_map_node *node);
+/* Returns kw_failover_data_age_ms() for a replica that is not in sync, and otherwise -1. */
 long long kw_api_stale_ms(const struct kw_api *api, const struct kw_map_node *node);
 
 /* What a crash of a shard's primary would lose right now. */

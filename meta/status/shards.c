@@ -49,7 +49,7 @@ static void write_ranges(struct kw_str *out, const struct map_summary *summary, 
 static void write_replicas(struct kw_api_call *call, const struct kw_map *map, unsigned primary, bool only_in_sync) {
     struct kw_api_list list = {0};
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
-        if (is_replica_of(node, primary) && (!only_in_sync || node->sync == KW_SYNC_IN))
+        if (is_replica_of(node, primary) && (!only_in_sync || kw_api_is_in_sync(call->api, node)))
             kw_api_list_printf(&list, "%s", kw_api_node_address(node).text);
     }
     kw_api_list_write(&list, call->out);
@@ -139,7 +139,7 @@ void kw_api_nodes(struct kw_api_call *call) {
         kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
         kw_str_resp_named_int(call->out, "slots", summary.slots[i]);
         kw_str_resp_named_int(call->out, "failed", node->failed);
-        kw_str_resp_named_text(call->out, "sync", node->primary ? "" : kw_sync_name(node->sync));
+        kw_str_resp_named_text(call->out, "sync", kw_api_sync_name(call->api, node));
         kw_str_resp_named_int(call->out, "stale_ms", kw_api_stale_ms(call->api, node));
         add_observed(call, node);
         kw_str_resp_named_int(call->out, "shard", summary.shard_ids[i]);

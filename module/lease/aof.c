@@ -7,7 +7,7 @@
  *
  * The node therefore stores the file's intended size in the lease file before a confirmation leaves the process. That
  * record is not synced, so it proves that a file is complete only if the host has not booted since. A primary that
- * cannot store it confirms nothing.
+ * cannot store it confirms nothing. At a clean shutdown, the record is final and is synced, so it also outlasts a boot.
  */
 #include "module/lease/aof.h"
 
@@ -47,13 +47,18 @@ static int64_t boot_id(void) {
 static void check_loaded_file(kw_aof_record *record) {
     kw_aof_info file = kw_info_aof();
     int64_t size = file.size - (record->omits_base ? file.base_size : 0);
+    bool is_short = size < record->size && record->offset >= 0;
     if (record->is_outdated) {
         record->offset = -1;
-    } else if (size < record->size && record->offset >= 0) {
+    } else if (is_short && record->is_final) {
+        /* The server had flushed the file, so an operator has repaired, replaced or deleted it. Nothing is proved. */
+        record->offset = record->size = 0;
+    } else if (is_short) {
         int64_t reached = record->offset - (record->size - size);
         record->offset = reached > 0 ? -reached : -1;
     }
-    bool may_be_old = !record->boot_id || record->boot_id != boot_id();
+    bool has_booted = !record->boot_id || record->boot_id != boot_id();
+    bool may_be_old = has_booted && !record->is_final;
     loaded_offset = may_be_old && record->offset > 0 && !kw_lease->replica ? 0 : record->offset;
 }
 
@@ -67,13 +72,6 @@ void kw_aof_on_loading(bool finished) {
         check_loaded_file(&record);
     }
     kw_lease_file_save_aof(record);
-}
-
-/* The server has flushed the file. If it is shorter at the next start, an operator has repaired or restored it. */
-void kw_aof_on_shutdown(void) {
-    kw_aof_record record = kw_lease_file->aof;
-    record.size = 0;
-    if (has_started_up && !kw_node_primary_id()[0]) kw_lease_file_save_aof(record);
 }
 
 void kw_aof_invalidate(void) {
@@ -104,8 +102,23 @@ static bool update(void) {
     return flags & RM_HAS_AOF;
 }
 
+/* A final record must be replaced before the first reply, or it would vouch for the file after a power failure. */
 void kw_aof_update(void) {
-    if (needs_update) (void)update();
+    bool serves_again = kw_lease_file->aof.is_final && kw_lease->started && !kw_lease->replica;
+    if (needs_update || serves_again) (void)update();
+}
+
+/*
+ * The server has flushed and synced the file. A restarted primary that has not served yet still has the record of its
+ * previous process. If a power failure has made that one worthless, it must not become a proof now.
+ */
+void kw_aof_on_shutdown(void) {
+    if (!has_started_up || kw_node_primary_id()[0]) return;
+    bool is_current = update();
+    kw_aof_record record = kw_lease_file->aof;
+    if (!is_current && record.offset > 0) record.offset = loaded_offset;
+    record.is_final = true;
+    kw_lease_file_save_aof(record);
 }
 
 void kw_aof_on_wait(void) {

@@ -11,7 +11,7 @@
 #include "module/server/node_table.h"
 #include "module/server/settings.h"
 
-enum { FILE_VERSION = 2 };
+enum { FILE_VERSION = 3 };
 
 static kw_lease_record saved;
 const kw_lease_record *const kw_lease_file = &saved;
@@ -104,7 +104,7 @@ void kw_lease_file_save_order(const kw_order *order) {
 }
 
 void kw_lease_file_save_aof(kw_aof_record record) {
-    bool durably = record.is_outdated && !saved.aof.is_outdated;
+    bool durably = record.is_outdated != saved.aof.is_outdated || record.is_final != saved.aof.is_final;
     if (memcmp(&saved.aof, &record, sizeof record) == 0) return;
     saved.aof = record;
     if (has_file) (void)write_file(durably);

@@ -9,6 +9,7 @@
 #include "module/lib/slots.h"
 
 typedef struct {
+    int64_t is_final;    /* the primary has shut down cleanly, and has not served since */
     int64_t is_outdated; /* the file has not been rewritten since a full sync, or is not in use */
     int64_t size;        /* in bytes, including writes that the server has postponed */
     int64_t omits_base;  /* a new server does not count its first base file in that size until it restarts */

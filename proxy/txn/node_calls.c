@@ -142,6 +142,8 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
         (void)kw_node_outage_explain(worker, node, transfer->call->slot, error);
         return false;
     }
+    /* Only a redirect has shown this node's promotion so far, so the replicas that the step must reach are unknown. */
+    if (transfer->call->replicate && node->is_replica) return false;
     bool durable = transfer->call->replicate && run->replicas;
     if (durable && !kw_durable_may_send(&write, node)) {
         if (!kw_node_outage_explain(worker, node, write.slot, error) && kw_durable_must_reject(worker, &write))
@@ -151,7 +153,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
                               node->addr, run->replicas);
         return false;
     }
-    bool replicates = durable || (transfer->call->replicate && kw_txn_awaited_replicas(node) > 0);
+    bool replicates = durable || (transfer->call->replicate && kw_txn_may_have_members(node));
     struct kw_link *link = choose_link(transfer, node, replicates);
     const char *refusal = link ? NULL : kw_login_refusal(node, false);
     if (refusal) kw_str_resp_error(error, "%s", refusal);

@@ -8,6 +8,10 @@
  *
  * Each round uses the current set, so a wait ends when the leader removes a member. The last member may lag instead.
  * The primary then reports the offset without which it is not promoted.
+ *
+ * If the set is empty, a replica may have just joined it. The round then asks the primary, whose lease lists a new
+ * member first. That lets a shard's only replica join without waiting for the proxies
+ * (cluster/failover/in_sync_rules.c).
  */
 #include "base/alloc.h"
 #include "cluster/redis_reply.h"
@@ -33,6 +37,7 @@ struct kw_txn_replication {
     unsigned durable;                /* replicas that `covered` requires */
     unsigned wanted, count;          /* the argument of the last WAIT, and its reply */
     bool count_is_valid;             /* that many replicas have `covered` */
+    bool reads_lease;                /* the last INFO includes the section of the module */
     bool doubtful;                   /* the node may have been demoted after a step in `later` was sent */
 };
 
@@ -44,10 +49,14 @@ static bool is_awaited(const struct kw_node *replica) {
     return replica->sync == KW_SYNC_UNKNOWN ? !replica->failed : replica->sync != KW_SYNC_OUT;
 }
 
-unsigned kw_txn_awaited_replicas(const struct kw_node *node) {
+static unsigned count_awaited(const struct kw_node *node) {
     unsigned count = 0;
     for (unsigned i = 0; i < node->replica_count; i++) count += is_awaited(node->replicas[i]);
     return count;
+}
+
+bool kw_txn_may_have_members(const struct kw_node *node) {
+    return count_awaited(node) > 0 || (node->has_peers && node->serves_slots);
 }
 
 /* ---- Reading INFO */
@@ -102,6 +111,14 @@ static bool members_have(const struct kw_node *node, struct kw_arg info, uint64_
 static bool is_covered(const char *info, uint64_t offset) {
     long long covered = kw_redis_info_number(info, "keyway_covered_offset");
     return covered > 0 && (uint64_t)covered >= offset;
+}
+
+/* Returns true if no failover can lose the writes up to the round's offset. */
+static bool is_replicated(const struct kw_txn_replication *replication, struct kw_arg info) {
+    const struct kw_node *node = replication->link->node;
+    if (is_covered(info.data, replication->offset)) return true;
+    if (count_awaited(node) > 0) return members_have(node, info, replication->offset);
+    return replication->reads_lease && kw_redis_info_number(info.data, "keyway_lease_members") <= 0;
 }
 
 /* ---- Rounds */
@@ -168,8 +185,7 @@ static void on_status(struct kw_link *link, struct kw_request *req, const char *
     if ((uint64_t)status.stream_offset < replication->offset) replication->offset = (uint64_t)status.stream_offset;
     lower_offset(replication, info);
     if (usable && kw_node_info_replicas_at(info, replication->offset) >= replication->durable &&
-        (members_have(node, info, replication->offset) || is_covered(text, replication->offset)) &&
-        (node->serves_slots || replication->count > 0)) {
+        is_replicated(replication, info) && (node->serves_slots || replication->count > 0)) {
         finish_steps(&replication->covered, true);
     } else if (!usable || !node->serves_slots ||
                kw_worker_now_us(link->worker) - replication->start_us >= kw_request_timeout_us(link->worker)) {
@@ -187,7 +203,8 @@ static int send_round(struct kw_txn_replication *replication) {
     static const struct kw_reply_handler status = {.reply = on_status, .lost = on_lost, .keeps_reply = true};
     KW_ASSERT(replication->covered || replication->later);
     struct kw_link *link = replication->link;
-    unsigned wanted = kw_txn_awaited_replicas(link->node);
+    unsigned wanted = count_awaited(link->node);
+    bool asks_primary = wanted == 0;
     bool needs_barrier = false;
     if (!replication->covered) {
         replication->start_us = kw_worker_now_us(link->worker);
@@ -200,14 +217,15 @@ static int send_round(struct kw_txn_replication *replication) {
             replication->covered = transfer;
             if (replication->durable < transfer->run->replicas) replication->durable = transfer->run->replicas;
         }
-    } else if (wanted && wanted <= replication->count) {
+    } else if (wanted <= replication->count) {
         wanted = replication->count + 1; /* WAIT would return at once again */
     }
     for (const struct kw_txn_transfer *transfer = replication->covered; transfer; transfer = transfer->next)
         needs_barrier |= transfer->call->needs_barrier;
     if (wanted < replication->durable) wanted = replication->durable;
     replication->wanted = wanted;
-    bool lags = link->node->replicas_lag;
+    bool lags = link->node->replicas_lag || asks_primary;
+    replication->reads_lease = lags;
     int err = kw_confirm_send_wait(link, &count, needs_barrier, wanted, lags ? LAGGING_ROUND_MS : ROUND_MS);
     if (!err) link->tail->context = replication;
     if (!err) err = kw_link_send_command(link, &status, lags ? "INFO replication keyway" : "INFO replication");

@@ -149,8 +149,8 @@ void kw_txn_transfer_complete(struct kw_txn_transfer *transfer);
 /* Records the time of a step that was sent at `sent_us` and has just replied. */
 void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands);
 
-/* replica_wait.c: returns how many of a primary's replicas a step must wait for. */
-unsigned kw_txn_awaited_replicas(const struct kw_node *node);
+/* Returns true if a step on this primary may have to wait for a replica. */
+bool kw_txn_may_have_members(const struct kw_node *node);
 /* Completes a step that was just queued on the link once those replicas have its writes, or as lost if in doubt. */
 void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *link);
 /* Sends one WAIT per link, after all the steps that need it. */

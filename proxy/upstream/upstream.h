@@ -90,6 +90,8 @@ struct kw_node {
     struct kw_link *all; /* every link that is not closed */
     bool in_topology;
     bool serves_slots;         /* a primary that owns slots */
+    bool is_replica;           /* in the topology; a redirect can show a promotion sooner */
+    bool has_peers;            /* see kw_topo_node */
     bool imports;              /* a reachable primary with slots that are migrating key by key */
     uint64_t redirected_us;    /* when a redirect or an import last pointed to it; 0: not since it owned slots */
     struct kw_node *successor; /* borrowed; the replica that took over from this primary; NULL: none */

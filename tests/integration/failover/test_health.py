@@ -392,10 +392,11 @@ class InSyncSets(HealthTest):
 
         replica("CONFIG", "SET", "masterauth", "wrong")
         replica("CLIENT", "KILL", "TYPE", "master")
+        primary("SET", "unreplicated", 1)
         outcome = "no automatic failover; the data of %s is " % replica.addr
         (shard,) = self.wait_status(DEGRADED, "Shard 1 has no in-sync replica", outcome)["shards"]
         self.assertEqual((shard["in_sync"], shard["loss_bytes"]), ([], -1))
-        self.assertGreaterEqual(shard["stale_ms"], 0)
+        self.assertGreater(shard["stale_ms"], 0)
         self.assertExit(self.cli("doctor"), DEGRADED, primary.addr + " has no in-sync replica", outcome)
         self.assertEqual(metric(meta, 'keyway_meta_shard_in_sync_replicas{shard="1"}'), 0)
         self.assertGreaterEqual(metric(meta, 'keyway_meta_shard_replica_age_seconds{shard="1"}'), 0)

@@ -25,6 +25,7 @@
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/warning.h"
+#include "cluster/proxies/lease.h"
 #include "meta/leader/confirmation.h"
 #include "meta/maintenance/maintenance.h"
 #include "tests/unit/cluster/failover_plan/sim_events.h"
@@ -205,6 +206,7 @@ static const struct rule {
     {"void-term", abandon_successor, NULL, REUSES_TERM},
     {"record-order", abandon_successor, NULL, IGNORES_UNRECORDED},
     {"confirmation", pause_leader, NULL, TRUSTS_ITS_ROLE},
+    {"ask-primary", request_planned, NULL, TRUSTS_AN_EMPTY_SET},
 };
 
 static const struct rule *disabled_rule;
@@ -288,7 +290,7 @@ void check_takeover(int nth) {
         if (i == nth || i == from || other->shard != node->shard || sim.processes[NODE(i)].state == DEAD) continue;
         if (sim.op.reason == KW_FAILOVER_DEAD && sim.reliable && is_member(i) && node_is_eligible(i) &&
             other->replid == node->replid && sim.now_ms - other->up_ms > 1000 && is_running(i) &&
-            sim.items[other->head].offset > sim.items[node->head].offset + 1) {
+            sim.items[other->head].offset > sim.items[node->head].offset + WRITE_BYTES) {
             sim_fail("another replica had a higher offset");
         }
     }
@@ -342,6 +344,7 @@ static void on_kill_successor(int node, int a KW_UNUSED, uint64_t b KW_UNUSED) {
 }
 
 void check_map(void) {
+    check_joins();
     for (unsigned shard = 0; shard < sim.shards; shard++) {
         int index = sim.map->owner[shard * SHARD_SLOTS];
         int node = node_index(sim.map->nodes[index].id);
@@ -380,6 +383,7 @@ void check_map(void) {
 static bool needs_operator(int shard) {
     const struct node *primary = &sim.nodes[sim.primary[shard]];
     bool lost = !is_running(sim.primary[shard]) || primary->wiped || (!primary->primary && !primary->rule->demoted);
+    lost |= host_recorded_offset(sim.primary[shard]) == INT64_MAX; /* it died before it had recorded a rewrite */
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         long long owed_offset = sim.map->nodes[kw_map_find(sim.map, sim.nodes[i].id)].owed_offset;
         bool is_complete = node_offset(i) + 1 >= owed_offset && !sim.nodes[i].differs_ms;
@@ -497,7 +501,7 @@ static void partition_node(void) {
 
 static void on_kill(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     if (sim.healed) return;
-    node_kill(nth);
+    (sim_pick(4) ? node_kill : node_shut_down)(nth);
     if (sim_pick(2)) sim_post(NONE, pick_duration_ms(), on_restart, nth, sim_pick(4) != 0, 0);
 }
 
@@ -630,7 +634,28 @@ static void hide_behind_frozen_replica(void) {
     sim_post(NONE, ms - 200 + sim_pick(400), on_isolate, sim.primary[sim.nodes[nth].shard], 0, 0);
 }
 
-/* The same in every idle shard that has one replica, since only such a member may lag. */
+static void on_fail_primary(int shard, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    (sim_pick(2) ? on_kill : on_isolate)(sim.primary[shard], 0, 0);
+}
+
+/* One node of a shard restarts or drops packets, and the shard's primary fails just after that node has returned. */
+static void fail_after_return(void) {
+    int nth = (int)sim_pick(sim.nodes_count);
+    unsigned ms = sim_pick(4000);
+    sim.reliable = false;
+    sim.faults++;
+    sim.extra_ms = 4000;
+    if (sim_pick(2)) {
+        node_kill(nth);
+        sim_post(NONE, ms, on_restart, nth, true, 0);
+    } else {
+        node_set_partitioned(nth, true, true);
+        sim_post(NONE, ms, on_node_healed, nth, 0, 0);
+    }
+    sim_post(NONE, ms + sim_pick(1500), on_fail_primary, sim.nodes[nth].shard, 0, 0);
+}
+
+/* Like hide_behind_frozen_replica(), in every idle shard that has one replica, since only such a member may lag. */
 static void hide_behind_only_replica(void) {
     sim.reliable = sim.writes = false;
     sim.faults += sim.shards;
@@ -907,6 +932,9 @@ static void (*const faults[])(void) = {
     pause_leader,
     cut_off_handover,
     pause_isolated_primary,
+    fail_after_return,
+    fail_after_return,
+    fail_after_return,
 };
 enum { SERVICE_FAULTS = 7 };
 
@@ -1301,6 +1329,159 @@ static void test_busy_nodes_keep_their_roles(void **state) {
     }
 }
 
+/* ---- Two faults in a row, in a shard of two nodes */
+
+static void lose_host(int nth) {
+    node_freeze(nth);
+    sim.nodes[nth].host_is_down = true;
+}
+
+static void drop_packets(int nth) {
+    node_set_partitioned(nth, true, true);
+    sim_run(3000);
+    node_set_partitioned(nth, false, false);
+}
+
+/* Returns shortly after the node has synchronized, but before a new map is certain to have reached the proxies. */
+static void wait_until_synced(int nth) {
+    for (unsigned ms = 0; !sim.nodes[nth].linked && ms < SCENARIO_MS; ms += 10) sim_run(10);
+    sim_run(KW_HEARTBEAT_OVERDUE_MS);
+}
+
+static void drop_replica_and_lose_primary(int primary, int replica) {
+    drop_packets(replica);
+    sim_run(10);
+    lose_host(primary);
+}
+
+static void lose_primary_during_drop(int primary, int replica) {
+    node_set_partitioned(replica, true, true);
+    sim_run(3000);
+    node_kill(primary);
+    node_set_partitioned(replica, false, false);
+}
+
+/* The replica lacks only the PINGs. */
+static void lose_idle_primary_during_drop(int primary, int replica) {
+    sim.writes = false;
+    sim_run(1000);
+    lose_primary_during_drop(primary, replica);
+}
+
+static void kill_primary_during_rewrite(int primary, int replica) {
+    node_kill(replica);
+    sim_run(JOIN_MS);
+    node_restart(replica, true);
+    wait_until_synced(replica);
+    node_kill(primary);
+}
+
+static void restart_primary_and_lose_successor(int primary, int replica) {
+    node_kill(primary);
+    sim_run(1000);
+    node_restart(primary, true);
+    wait_until_synced(primary);
+    lose_host(replica);
+}
+
+static void drop_primary_and_lose_successor(int primary, int replica) {
+    drop_packets(primary);
+    wait_until_synced(primary);
+    lose_host(replica);
+}
+
+static void hand_over_and_lose_successor(int primary, int replica) {
+    leader_request_failover(primary, replica, false);
+    wait_until_synced(primary);
+    lose_host(replica);
+}
+
+static void shut_down_both(int primary, int replica) {
+    node_shut_down(replica);
+    sim_run(JOIN_MS);
+    node_shut_down(primary);
+}
+
+static void restart_with_expired_keys(int primary, int replica) {
+    host_boot(primary, false);
+    node_restart(replica, true);
+    node_restart(primary, true);
+    node_expire_keys(primary);
+}
+
+static void outlast_keys(int primary, int replica) {
+    shut_down_both(primary, replica);
+    restart_with_expired_keys(primary, replica);
+}
+
+static void lose_data_after_shutdown(int primary, int replica) {
+    shut_down_both(primary, replica);
+    node_restart(replica, true);
+    node_restart(primary, false);
+}
+
+/* The proof of the clean shutdown must not outlast the next process. */
+static void lose_power_after_restart(int primary, int replica) {
+    shut_down_both(primary, replica);
+    node_restart(primary, true);
+    sim_run(JOIN_MS);
+    node_kill(primary);
+    restart_with_expired_keys(primary, replica);
+}
+
+/* The member has only the data from before its full sync. */
+static void restart_both_during_rewrite(int primary, int replica) {
+    kill_primary_during_rewrite(primary, replica);
+    node_kill(replica);
+    node_restart(replica, true);
+    node_restart(primary, false);
+}
+
+/* Returns true if the shard serves at the end. It is the second one, whose clients never wait for replicas. */
+static bool recovers_from(uint64_t seed, void (*sequence)(int primary, int replica)) {
+    scenario_init(seed, NULL, false);
+    sim.shards = sim.shard_size = 2;
+    sim.rewrite_ms = SCENARIO_MS;
+    sim.faults = 2;
+    scenario_start();
+    sim_run(1000);
+    sequence(sim.primary[1], sim.primary[1] + 1);
+    sim_run(2 * JOIN_MS);
+    bool serves = is_running(sim.primary[1]) && node_serves(sim.primary[1]);
+    if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
+    return serves;
+}
+
+static void test_second_faults(void **state KW_UNUSED) {
+    static const struct {
+        void (*run)(int primary, int replica);
+        bool recovers;
+    } sequences[] = {
+        {drop_replica_and_lose_primary, true},
+        {lose_idle_primary_during_drop, true},
+        {kill_primary_during_rewrite, true},
+        {restart_primary_and_lose_successor, true},
+        {drop_primary_and_lose_successor, true},
+        {hand_over_and_lose_successor, true},
+        {outlast_keys, true},
+        {lose_primary_during_drop, false},
+        {lose_data_after_shutdown, false},
+        {lose_power_after_restart, false},
+        {restart_both_during_rewrite, false},
+    };
+    unsigned failures = 0;
+    for (size_t i = 0; i < KW_ARRAY_LEN(sequences); i++) {
+        for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 6; seed++) {
+            if (recovers_from(seed, sequences[i].run) == sequences[i].recovers) continue;
+            print_error("sequence %zu, seed %llu: wrong outcome\n", i, (unsigned long long)seed);
+            failures++;
+        }
+    }
+    assert_int_equal(failures, 0);
+}
+
+/* ---- Stale claims */
+
 /* The successor keeps its role and its writes, even without a leader, and its replicas need no full sync. */
 static void test_stale_claim_is_harmless(void **state KW_UNUSED) {
     for (uint64_t seed = 1; seed <= SCENARIO_SEEDS; seed++) {
@@ -1559,6 +1740,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_invariants_hold_under_random_faults),
         cmocka_unit_test(test_frozen_candidate_does_not_block_failover),
         cmocka_unit_test(test_busy_nodes_keep_their_roles),
+        cmocka_unit_test(test_second_faults),
         cmocka_unit_test(test_stale_claim_is_harmless),
         cmocka_unit_test(test_stale_claim_does_not_tear_a_script),
         cmocka_unit_test(test_dropped_slots_survive_a_stale_claim),

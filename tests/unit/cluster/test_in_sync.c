@@ -20,6 +20,7 @@ enum { START_MS = 10000, POLL_MS = 250, NEVER = 5000 };
 static void test_replica_changes_its_place(void **state KW_UNUSED) {
     const struct kw_node_info *level = LINKED(.offset = 100, .lease = KW_LEASE_HELD);
     const struct kw_node_info *behind = LINKED(.offset = 99, .lease = KW_LEASE_HELD);
+    const struct kw_node_info *saving = LINKED(.offset = 100, .lease = KW_LEASE_HELD, .aof_stale = 1);
     const struct kw_node_info *unlinked = REPLICA(.link = "down", .replid = "a", .offset = 100);
     const struct kw_node_info *foreign = REPLICA(.link = "up", .replid = "b", .offset = 100);
     const struct {
@@ -48,6 +49,23 @@ static void test_replica_changes_its_place(void **state KW_UNUSED) {
         {{.sync = KW_SYNC_JOINING, .replica = level, .leased = true, .granted_ms = START_MS - 1, .confirmed = true},
          KW_SYNC_JOINING,
          NEVER},
+        {{.sync = KW_SYNC_OUT, .replica = saving, .leased = true}, KW_SYNC_JOINING, 0},
+        {{.sync = KW_SYNC_JOINING,
+          .replica = saving,
+          .leased = true,
+          .granted_ms = START_MS,
+          .confirmed = true,
+          .paired_ms = 1},
+         KW_SYNC_IN,
+         POLL_MS},
+        {{.sync = KW_SYNC_JOINING,
+          .replica = level,
+          .leased = true,
+          .granted_ms = START_MS,
+          .confirmed = true,
+          .paired_ms = START_MS},
+         KW_SYNC_IN,
+         750},
         {{.sync = KW_SYNC_IN, .replica = NULL, .leased = true}, KW_SYNC_IN, NEVER},
         {{.sync = KW_SYNC_IN, .replica = level, .leased = true, .overdue = true}, KW_SYNC_OUT, 0},
         {{.sync = KW_SYNC_IN, .replica = unlinked, .leased = true, .unlinked_ms = START_MS},

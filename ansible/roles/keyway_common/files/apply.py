@@ -504,6 +504,8 @@ class Redis(Service):
         _, node, shard = self.place()
         if node["reachable"] != 1 or (shard and (shard["down"] or node["sync"] in ("out-of-sync", "joining"))):
             raise NotYet("It is not in sync with its shard")
+        if node["sync"] == "saving":
+            raise Transferring("it is rewriting its append-only file")
 
 
 def perform(action, services):

@@ -1,6 +1,7 @@
 /* Checks the guarantee of the lease and the in-sync set (docs/concepts/consistency.md) while the simulation runs. */
 #include <string.h>
 
+#include "cluster/proxies/lease.h"
 #include "sim_events.h"
 
 enum { LOSS_MAX_MS = 2000 };
@@ -38,6 +39,43 @@ void check_members(int shard) {
     }
 }
 
+/* Returns true if the shard has more than one replica. */
+static bool has_several_replicas(int shard) {
+    unsigned nodes = 0;
+    for (unsigned i = 0; i < sim.nodes_count; i++) nodes += sim.nodes[i].shard == shard;
+    return nodes > 2;
+}
+
+/*
+ * Takes the primary's last write for the step of a transaction, from a proxy whose map is as old as it can be. That
+ * proxy asks the primary for its members only if it knows of none.
+ */
+static void note_skipped_replicas(int primary) {
+    int shard = sim.nodes[primary].shard;
+    bool asks_primary = !has_several_replicas(shard) && sim.defect != TRUSTS_AN_EMPTY_SET;
+    if (asks_primary && sim.nodes[primary].rule->member_count > 0) return;
+    for (struct node *node = sim.nodes; node < sim.nodes + sim.nodes_count; node++) {
+        bool is_awaited = node->sync > KW_SYNC_OUT && sim.now_ms >= node->awaited_ms + KW_HEARTBEAT_OVERDUE_MS;
+        if (node->shard != shard || is_awaited) continue;
+        node->skipped_write = sim.nodes[primary].head;
+        if (node->sync == KW_SYNC_IN && primary == sim.primary[shard])
+            sim_fail("a transaction does not wait for a member");
+    }
+}
+
+void check_joins(void) {
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        struct node *node = &sim.nodes[i];
+        enum kw_sync before = node->sync;
+        node->sync = sim.map->nodes[kw_map_find(sim.map, node->id)].sync;
+        if (before <= KW_SYNC_OUT) node->awaited_ms = sim.now_ms;
+        if (before == KW_SYNC_IN || node->sync != KW_SYNC_IN) continue;
+        const struct item *skipped = &sim.items[node->skipped_write];
+        if (node->linked && node->replid == skipped->replid && node_offset(i) < skipped->offset)
+            sim_fail("a replica has joined the in-sync set without a committed transaction");
+    }
+}
+
 void note_copies(int shard) {
     bool intact = false;
     for (int i = 0; i < (int)sim.nodes_count; i++) {
@@ -56,6 +94,7 @@ void check_write(int nth) {
     struct guarantee *guarantee = &sim.guarantees[node->shard];
     const struct item *last = &sim.items[guarantee->last_write];
     check_exclusion(nth);
+    note_skipped_replicas(nth);
     uint64_t term = kw_rule_leads(node->rule) ? node->rule->order.term : 0; /* 0 while it steps down */
     bool same_term = term && guarantee->last_term == term;
     if (same_term && last->node != nth) sim_fail("two primaries ran writes in one term");

@@ -4,7 +4,7 @@
  *
  * The data is a history of items, and the set of slots that have keys. Paused writes run when the pause ends, and a
  * demoted node applies nothing until then. Every node has an append-only file, so a restart loses the replication ID,
- * and either all of the data or none of it.
+ * and either all of the data or none of it. After a full sync, that file has the earlier data until it is rewritten.
  */
 #include <stdio.h>
 #include <string.h>
@@ -53,7 +53,7 @@ static int item_new(int before, int node) {
     int nth = sim.item_count++;
     KW_ASSERT(nth < ITEMS_MAX);
     sim.items[nth] = (struct item){.before = before,
-                                   .offset = before < 0 ? 0 : sim.items[before].offset + 1,
+                                   .offset = before < 0 ? 0 : sim.items[before].offset + WRITE_BYTES,
                                    .filled = before < 0 ? 0 : sim.items[before].filled,
                                    .lacks_keys = before >= 0 && sim.items[before].lacks_keys,
                                    .node = node,
@@ -89,6 +89,11 @@ void node_delete_keys(int nth, slot_mask slots) {
 void node_flush(int nth) {
     sim_trace("  node %d is flushed", nth);
     remove_keys(nth, ~0U);
+}
+
+void node_expire_keys(int nth) {
+    sim_trace("* the keys of node %d expire", nth);
+    append(nth)->filled = 0;
 }
 
 /* ---- Replication */
@@ -178,8 +183,14 @@ static void disconnect_replicas(int master) {
     }
 }
 
+static void on_rewritten(int nth, int a KW_UNUSED, uint64_t copy) {
+    if (copy == node_at(nth)->unsaved_copy) node_at(nth)->unsaved_copy = 0;
+}
+
 static void on_loaded(int nth, int a KW_UNUSED, uint64_t attempt) {
     struct node *node = node_at(nth);
+    unsigned rewrite_ms = sim.rewrite_ms ? sim.rewrite_ms : sim_pick(sim_pick(3) ? 100 : 5000);
+    sim_post(NODE(nth), rewrite_ms, on_rewritten, nth, 0, node->unsaved_copy);
     node->loading = node->wiped = node->restarted = false;
     node->differs_ms = 0;
     host_fire(nth, RM_EVENT_LOADING, RM_LOADING_ENDED);
@@ -201,6 +212,8 @@ static void on_transferred(int nth, int a KW_UNUSED, uint64_t attempt) {
     host_wake(nth);
     node->loading = true;
     host_fire(nth, RM_EVENT_LOADING, RM_LOADING_FROM_PRIMARY);
+    if (!node->unsaved_copy) node->saved_head = node->head;
+    node->unsaved_copy = ++sim.count;
     node->head = node_at(node->master)->head;
     node->replid = node->link_replid = node_at(node->master)->replid;
     node->replid2 = 0;
@@ -297,7 +310,7 @@ void node_stop_replicating(int nth) {
 static void exchange_acknowledgments(int nth) {
     struct node *node = node_at(nth);
     char offset[24];
-    if (node->primary && !node_is_paused(nth) && sim_pick(4) == 0) (void)append(nth); /* a replication PING */
+    if (node->primary && !node_is_paused(nth) && sim_pick(4) == 0) append(nth)->offset -= WRITE_BYTES - PING_BYTES;
     if (node->primary && node->shard % 2 == 0) (void)server_accepts(nth, true, COMMAND("WAIT"));
     if (!receives_stream(nth) || state_of(node->master) != RUNNING) return;
     snprintf(offset, sizeof(offset), "%u", node_offset(nth));
@@ -380,7 +393,7 @@ static void end_script(int nth, int slot, uint64_t b KW_UNUSED) {
     write_slot(nth, (unsigned)slot);
     if (!node->primary) {
         sim.items[node->head].is_unreplicated = true;
-        sim.items[node->head].offset--;
+        sim.items[node->head].offset -= WRITE_BYTES;
     }
     if (node_serves(nth)) check_write(nth);
     host_sleep(nth);
@@ -528,6 +541,15 @@ void node_kill(int nth) {
     service_notify(nth);
 }
 
+/* A server does not shut down during a script, or before it has saved a full sync. */
+void node_shut_down(int nth) {
+    if (state_of(nth) == RUNNING && !node_is_busy(nth) && !node_at(nth)->unsaved_copy) {
+        sim_trace("* node %d shuts down", nth);
+        host_fire(nth, RM_EVENT_SHUTDOWN, 0);
+    }
+    node_kill(nth);
+}
+
 /* verifyClusterConfigWithData(): a primary takes the unassigned slots in which it has keys. */
 static void match_slots_to_keys(int nth) {
     struct node_table *table = &node_at(nth)->table;
@@ -568,8 +590,9 @@ void node_restart(int nth, bool with_data) {
     node->restarted = node->table.masters[nth] != NONE;
     node->serves_ms = sim.now_ms + REJOIN_MS;
     node_forget_history(nth);
-    if (!with_data) {
-        node->head = item_new(-1, nth);
+    if (!with_data || node->unsaved_copy) {
+        node->head = with_data ? node->saved_head : item_new(-1, nth);
+        node->unsaved_copy = 0;
         node->wiped = true;
         node->differs_ms = 0;
         note_copies(node->shard);
@@ -602,7 +625,8 @@ void nodes_start(void) {
     sim.is_recent_server = sim_pick(2);
     for (int shard = 0; shard < (int)sim.shards; shard++) {
         int primary = (int)sim.nodes_count, head = item_new(-1, primary);
-        unsigned size = 2 + sim_pick(SHARD_NODES_MAX - 1), replid = ++sim.replids;
+        unsigned size = sim.shard_size ? sim.shard_size : 2 + sim_pick(SHARD_NODES_MAX - 1);
+        unsigned replid = ++sim.replids;
         for (unsigned i = 0; i < size; i++) {
             *node_at((int)sim.nodes_count) = (struct node){.shard = shard,
                                                            .master = primary,

@@ -61,6 +61,7 @@ void server_print_field(struct kw_str *text, const char *prefix, const char *nam
     X(unexpected_error_replies, node->rejected_writes ? server_decimal(node->rejected_writes) : NULL)                  \
     X(aof_current_size, server_decimal(1 + sim.items[node->head].offset))                                              \
     X(aof_base_size, "1")                                                                                              \
+    X(aof_rewrite_in_progress, node->unsaved_copy ? "1" : NULL)                                                        \
     X(aof_enabled, "1")                                                                                                \
     X(loading, node->loading ? "1" : NULL)                                                                             \
     X(run_id, server_id(sim.processes[NODE(nth)].run))                                                                 \

@@ -59,6 +59,8 @@ void sim_fault_point(void);
 
 /* ---- Redis nodes */
 
+enum { WRITE_BYTES = 30, PING_BYTES = 14 };
+
 /* A write or replication PING. Each points to its predecessor, so that histories can fork. */
 struct item {
     int before;
@@ -90,6 +92,11 @@ struct node {
     struct node_table table;
     const kw_lease_rule *rule; /* in its copy of the module */
     int head;                  /* its newest item */
+    uint64_t unsaved_copy;     /* identifies the full sync that its append-only file lacks; or 0 */
+    int saved_head;            /* the newest item in that file then */
+    enum kw_sync sync;         /* in the committed map */
+    uint64_t awaited_ms;       /* when it last started to join the in-sync set */
+    int skipped_write;         /* the newest one that a transaction could commit without this replica */
     unsigned lag_ms;
     unsigned replid, replid2, second_offset;
     unsigned link_replid; /* the one that it sends in PSYNC */
@@ -120,6 +127,8 @@ struct node {
 
 void nodes_start(void);
 void node_kill(int nth);
+void node_shut_down(int nth);
+void node_expire_keys(int nth);
 void node_freeze(int nth);
 void node_thaw(int nth);
 void node_restart(int nth, bool with_data);
@@ -284,8 +293,10 @@ bool service_is_idle(void);
 struct sim {
     uint64_t now_ms, seed, random, count;
     unsigned shards, nodes_count;
+    unsigned shard_size; /* 0 picks one for each shard */
     unsigned loss, late; /* per thousand messages */
     unsigned durable;    /* durability level; 0 disables it */
+    unsigned rewrite_ms; /* for the append-only file after a full sync; 0 picks a time */
     bool verbose;        /* print traces */
     bool planned_only, reliable, writes, healed;
     bool is_recent_server; /* it behaves like Redis 8 instead of 7.0 */
@@ -304,6 +315,7 @@ struct sim {
         IGNORES_UNRECORDED,
         STAYS_DEMOTED,
         TRUSTS_ITS_ROLE,
+        TRUSTS_AN_EMPTY_SET,
     } defect; /* a mutation */
     const char *violation;
     struct process processes[METAS + NODES_MAX];
@@ -359,6 +371,7 @@ void check_map(void);
 void check_exclusion(int nth);
 void check_fence(int nth);
 void check_members(int shard);
+void check_joins(void);
 void check_write(int nth);
 /* Records whether the shard still has an in-sync copy of its data. */
 void note_copies(int shard);

@@ -73,6 +73,7 @@ static void on_event(uint64_t event, uint64_t phase) {
         kw_stall_on_loop(phase == RM_LOOP_AFTER_SLEEP);
         return;
     }
+    if (event == RM_EVENT_SHUTDOWN) kw_lease_on_shutdown();
     if (event == RM_EVENT_CRON) kw_lease_on_cron();
     if (event == RM_EVENT_PRIMARY_LINK) kw_lease_on_primary_link(phase == RM_LINK_UP);
     if (event == RM_EVENT_ROLE) kw_lease_on_role_change();
