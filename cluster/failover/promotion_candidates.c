@@ -86,7 +86,7 @@ static const char *check_membership(const struct kw_failover_input *input, const
     if (info->diverged) return "its replicas have rejected writes of their primary, and lack them";
     if (lead == LEAD_POSSIBLE && (node->sync != KW_SYNC_IN || !kw_witness_is_valid(info)))
         return "the data of a replica may be newer or older than what the primary has loaded";
-    if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose writes of any age";
+    if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose acknowledged writes";
     if (info->offset + 1 < node->owed_offset)
         return "its replica has fallen behind, and may lack more than 2 seconds of writes";
     if (!kw_witness_is_valid(info)) {

@@ -433,6 +433,7 @@ static void link_fail(struct kw_control_link *link, int err, const char *fmt, ..
     uint64_t pause_ms = kw_backoff_next(&link->backoff, kw_clock_us());
     bool redials = link->state == DIALING && link->opts.redial_ms;
     if (redials && pause_ms > link->opts.redial_ms) pause_ms = link->opts.redial_ms;
+    if (redials && err == KW_ETIMEOUT) pause_ms = 0; /* the attempt itself has taken longer */
     disconnect(link);
     KW_SM_MOVE(&link_sm, link, state, WAITING);
     uv_timer_start(&link->timer, on_timer, pause_ms, 0);

@@ -37,6 +37,7 @@ struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
     bool busy, was_busy;   /* likewise; see kw_failover_node */
     bool is_known_busy;    /* a majority finds it busy, and not just those whose votes decide */
+    bool was_unreachable;  /* its host has not responded, and the node has not been told to reconnect since */
     uint64_t health_ms;
     uint64_t served_ms;                  /* Unix time until which it was seen serving; followers track it too */
     uint64_t aborted_ms;                 /* when its last failover was canceled */

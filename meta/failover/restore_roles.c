@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/log.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 #include "lua/scripts/embedded.h"
 #include "meta/failover/internal.h"
@@ -94,6 +95,18 @@ static void follow_moved_primary(struct kw_failover *failover, unsigned index, u
     const char *argv[] = {"EVAL_RO", kw_lua_failover_reconnect, "0", primary->id, primary_probe->info.replid2};
     node_state->reconnect_ms = now;
     (void)kw_failover_command(failover, node->id, NULL, NULL, KW_ARRAY_LEN(argv), argv);
+}
+
+/* This only saves time, so a command that is lost is not repeated. */
+static void reconnect_after_outage(struct kw_failover *failover, unsigned index) {
+    struct kw_failover_node_state *node_state = &failover->node_states[index];
+    if (!node_state->was_unreachable || node_state->health != KW_HEALTH_UP) return;
+    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    if (!probe || probe->health != KW_HEALTH_UP) return;
+    const char *argv[] = {KW_LEASE_COMMAND, "RECONNECT"};
+    node_state->was_unreachable = false;
+    if (probe->info.lease != KW_LEASE_OFF)
+        (void)kw_failover_command(failover, probe->id, NULL, NULL, KW_ARRAY_LEN(argv), argv);
 }
 
 /* ---- stale claims */
@@ -228,6 +241,7 @@ void kw_failover_restore_roles(struct kw_failover *failover, uint64_t now) {
     if (!failover->prober || failover->op_version) return;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
+        reconnect_after_outage(failover, i);
         follow_moved_primary(failover, i, now);
         kw_failover_rebuild_if_stuck(failover, i, now);
         undo_claim(failover, i, now);

@@ -79,6 +79,7 @@ void kw_failover_update_health(struct kw_failover *failover, uint64_t now) {
         if (is_known_busy && !node_state->is_known_busy && failover->map->nodes[i].primary) log_busy(failover, i);
         node_state->is_known_busy = is_known_busy;
         node_state->busy = busy;
+        node_state->was_unreachable |= health == KW_HEALTH_UNRESPONSIVE && !busy;
         node_state->was_busy = busy || (node_state->was_busy && health == node_state->health);
         if (health == node_state->health) continue;
         node_state->health = health;

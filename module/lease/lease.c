@@ -6,6 +6,7 @@
  *   KW.LEASE EXTEND serial stamp offset member     on behalf of a member that lags; INFO returns the stamp
  *   KW.LEASE PREPARE term count [peer ...]         before a promotion; the first member is the former primary
  *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
+ *   KW.LEASE RECONNECT                             after a network outage
  *   KW.LEASE OFF
  *
  * The peers are the shard's other nodes. The first `count` of them are the members.
@@ -27,6 +28,7 @@
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
 #include "module/server/clock.h"
+#include "module/server/cluster_bus.h"
 #include "module/server/info.h"
 #include "module/server/name_map.h"
 #include "module/server/node_table.h"
@@ -410,6 +412,18 @@ static int revoke(rm_context *context, const kw_node_id *primary, uint64_t now) 
     return rm.ReplyWithLongLong(context, follows_other ? KW_RULE_LEASE_MS : (long long)kw_rule_revoke(&rule, now));
 }
 
+/*
+ * TCP doubles its pause after each lost retransmission, so a connection can stay silent for as long again as an outage
+ * has lasted. New connections work at once. Until the node has caught up, its shard may have no failover.
+ */
+static int reconnect(rm_context *context) {
+    if (!kw_server_is_busy()) {
+        kw_bus_close_links(NULL);
+        if (is_linked && kw_info_primary_silence_s() > 1) kw_order_follow();
+    }
+    return rm.ReplyWithSimpleString(context, "OK");
+}
+
 int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
     kw_node_id id;
     if (argc < 2) return rm.WrongArity(context);
@@ -420,6 +434,7 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
     if (kw_text_is(verb, "extend") && argc == 6) return extend(context, argv, now);
     if (kw_text_is(verb, "revoke") && argc == 3 && read_id(&id, argv[2])) return revoke(context, &id, now);
     if (kw_text_is(verb, "prepare") && argc >= 4) return prepare(context, argv, argc);
+    if (kw_text_is(verb, "reconnect") && argc == 2) return reconnect(context);
     if (!kw_text_is(verb, "off") || argc != 2) return rm.ReplyWithError(context, "ERR syntax error");
     kw_rule_disable(&rule, now);
     apply_order();

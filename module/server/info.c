@@ -146,6 +146,10 @@ long long kw_info_rejected_replication(void) {
     return read_number("stats", "unexpected_error_replies");
 }
 
+long long kw_info_primary_silence_s(void) {
+    return read_number("replication", "master_last_io_seconds_ago");
+}
+
 long long kw_info_client_pauses(void) {
     char stats[32] = "";
     (void)read_string("commandstats", "cmdstat_client|pause", stats, sizeof stats);

@@ -27,6 +27,8 @@ bool kw_info_replicas_have(long long offset, uint64_t wanted);
 /* These count the errors that the server has sent to anyone, and to its primary. CONFIG RESETSTAT resets them. */
 long long kw_info_error_replies(void);
 long long kw_info_rejected_replication(void);
+/* Returns for how many seconds a linked replica has received nothing from its primary. */
+long long kw_info_primary_silence_s(void);
 /* Counts the calls of CLIENT PAUSE, including the module's. CONFIG RESETSTAT resets it too. */
 long long kw_info_client_pauses(void);
 bool kw_info_is_valkey(void);
