@@ -31,6 +31,7 @@ EVENTS = {}
 def event(**properties):
     def add(run):
         EVENTS[run.__name__.replace("_", "-")] = Event(run.__doc__, run, **properties)
+        return run
 
     return add
 
