@@ -19,6 +19,7 @@
 #include "module/migration_guards.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
+#include "module/output_delay.h"
 #include "module/server/arguments.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/calls.h"
@@ -50,6 +51,7 @@ static void on_loop(bool after_sleep) {
         kw_filter_on_loop();
     }
     kw_stall_on_loop(after_sleep);
+    kw_output_delay_on_loop(after_sleep);
     kw_locks_verify();
     kw_channels_tick();
     kw_families_on_loop();

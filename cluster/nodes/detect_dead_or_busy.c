@@ -30,6 +30,7 @@ enum {
     DIAL_MS = 250,        /* timeout of a connect probe */
     KEEPALIVE_S = 1,      /* the shortest interval that the kernel supports */
     DIAL_PAUSE_MS = 1000, /* between probes of a failed node; a frozen one queues each in its backlog */
+    SPARE_AFTER_MS = 500, /* of silence; each use of the spare link adds to the node's error statistics */
     SPARE_LATE_MS = 750,
     SPARE_TIMEOUT_MS = 3600 * 1000, /* the highest 'busy-timeout' */
     STALL_MS = 3 * TICK_MS,
@@ -179,10 +180,13 @@ static void on_spare_pong(void *ctx, const redisReply *reply) {
 /*
  * Between slow commands, a node replies only on connections that it has already accepted. The main link has timed out
  * by then, because a failover cannot wait for it. Without these replies, the commands would add up to 'busy-timeout'.
+ *
+ * A slow command also outlasts the lease, so the module pauses all clients. That would postpone a PING until the next
+ * slow command has run too. A paused server still checks the number of arguments at once, so this omits one.
  */
 static void ping_spare(struct monitor *monitor) {
-    const char *argv[] = {"PING"};
-    if (!monitor->spare || monitor->spare_pending_ms) return;
+    const char *argv[] = {"ECHO"};
+    if (!monitor->spare || monitor->spare_pending_ms || silent_ms(monitor, kw_clock_ms()) < SPARE_AFTER_MS) return;
     if (kw_control_link_command(monitor->spare, on_spare_pong, monitor, 1, argv, NULL) == 0)
         monitor->spare_pending_ms = kw_clock_ms();
 }

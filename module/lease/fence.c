@@ -93,6 +93,10 @@ static void enter(fence_state state) {
     if (was_paused) (void)kw_pause_end(0);
 }
 
+bool kw_fence_is_pausing(void) {
+    return fence.state == FENCE_PAUSED;
+}
+
 long long kw_fence_count(void) {
     return fence.count;
 }

@@ -5,6 +5,8 @@
 
 extern bool kw_fenced; /* the filter must reject commands that use keys; only fence.c changes it */
 
+/* Returns true while the clients are paused after a stall. */
+bool kw_fence_is_pausing(void);
 /* Returns how often this process has rejected clients for lack of a lease. */
 long long kw_fence_count(void);
 /* Returns how often it has taken dropped slots back. */

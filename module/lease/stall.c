@@ -41,6 +41,10 @@ void kw_stall_on_loop(bool after_sleep) {
     stall_end_us = now_us;
 }
 
+bool kw_stall_has_just_ended(void) {
+    return stall_end_us && stall_end_us == ran_us;
+}
+
 void kw_stall_print_info(rm_info_context *info) {
     if (!stall_end_us) return;
     rm.InfoAddFieldLongLong(info, "stall_offset", stall_offset);

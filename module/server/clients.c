@@ -1,6 +1,7 @@
 /* Parses CLIENT LIST, infers whether a client has logged in, and tracks pauses and the commands they postpone. */
 #include "module/server/clients.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "module/server/arguments.h"
@@ -45,6 +46,16 @@ bool kw_client_list_multis(kw_buffer *ids) {
             kw_buffer_push(ids, (kw_text){id, strcspn(id, " ")});
     }
     return clients.bytes[0] == '$';
+}
+
+void kw_client_list_sockets(void (*visit)(int fd)) {
+    kw_arena arena = {0};
+    kw_text clients = kw_call_copy(&arena, rm.Call(kw_context, "CLIENT", "c", "LIST"));
+    for (const char *at = clients.bytes; (at = strstr(at, " fd="));) {
+        at += strlen(" fd=");
+        visit((int)strtol(at, NULL, 10));
+    }
+    kw_arena_clear(&arena);
 }
 
 /* A command waits inside MULTI, or blocks its client: during a pause, or while Valkey replicates a SETSLOT. */

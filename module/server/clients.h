@@ -8,6 +8,8 @@
 bool kw_client_list_may_have_multi(void);
 /* Appends the IDs of those clients to a list. Returns false if they are unknown. Has the same cost. */
 bool kw_client_list_multis(kw_buffer *ids);
+/* Calls `visit` with the socket of each client and replica, or of none if CLIENT fails. Has the same cost. */
+void kw_client_list_sockets(void (*visit)(int fd));
 /* Returns false if every CLUSTER command that has passed the filter has run or failed. Has the same cost. */
 bool kw_client_list_may_delay_cluster_command(bool counts_multi); /* otherwise, only blocked clients count */
 /* Returns true if the command in the filter comes from the other node of an atomic slot migration. */

@@ -14,6 +14,9 @@ void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req);
 /* Parks a request that was rejected or lost its link. It is retried after at least `delay_us`. */
 void kw_dispatch_park(struct kw_request *req, uint64_t delay_us);
 
+/* Call it when a node rejects a request because it does not serve. Extends the timeout if the node was busy first. */
+void kw_request_discount_stall(struct kw_worker *worker, struct kw_request *req);
+
 /* Exempts a client whose only active request is parked from passes and from request-timeout, or ends that. */
 void kw_dispatch_set_asleep(struct kw_pipeline *pipeline, bool asleep);
 

@@ -202,6 +202,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     kw_family_check_note_reply(link, text, len);
     link->node->rejection_us = now_us;
     bool is_fenced = kw_reply_mentions_lock(text, len) && kw_node_outage_record(link->node, text, len);
+    if (is_fenced) kw_request_discount_stall(worker, req);
     if (kw_request_is_message(req)) kw_server_refresh_topology(worker->server); /* its slot is changing owners */
     if (kw_link_is_replica(link)) {
         req->attempts = 1; /* goes to the primary, because the replica may lag behind a key family move */

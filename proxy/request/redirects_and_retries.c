@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/module_version.h"
 #include "base/resp/value_reader.h"
@@ -131,6 +132,17 @@ static void reply_misrouted(struct kw_link *link, struct kw_request *req) {
                            link->node->addr);
 }
 
+/*
+ * A request waits for a slow write, and is then rejected, because the replica is too busy to renew the lease. Its retry
+ * can meet the next slow write in the same way. The node responds in time at each attempt, so the waits do not add up.
+ */
+void kw_request_discount_stall(struct kw_worker *worker, struct kw_request *req) {
+    enum { STALL_US = 1000 * 1000 };
+    uint64_t waited_us = kw_worker_now_us(worker) - MAX(req->sent_us, req->start_us);
+    bool is_blocking = req->flags & KW_REQF_UNBOUNDED; /* kw_blocking_prepare_retry() does the same */
+    if (waited_us >= STALL_US && !is_blocking) req->start_us += waited_us;
+}
+
 static bool park_for_retry(struct kw_link *link, struct kw_request *req, const struct error_rule *row, const char *text,
                            size_t len) {
     struct kw_worker *worker = link->worker;
@@ -247,6 +259,7 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
     }
     if (row->action == ACT_WAIT_BUSY && forwards_busy(link, req, text, len)) return false;
     bool is_outage = kw_node_outage_record(link->node, text, len);
+    if (is_outage) kw_request_discount_stall(link->worker, req);
     if (kw_watch_is_exec(req)) {
         /* On another node, EXEC would run without the watches. */
         return kw_watch_renewal_retry(link, req, false);

@@ -14,6 +14,16 @@ import harness
 from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
 
+SLOW_S = 3  # longer than the lease
+# Newer servers give a script only a CPU clock, which runs slowly on a busy host. The command statistics use real time.
+SLOW_SCRIPT = """
+local function spent_us() return redis.call('INFO', 'commandstats'):match('cmdstat_lcs:calls=%d+,usec=(%d+)') or 0 end
+redis.call('SET', KEYS[1], string.rep('x', 2000))
+local began_us = spent_us()
+repeat redis.call('LCS', KEYS[1], KEYS[1], 'LEN') until spent_us() - began_us > ARGV[1] * 1e6
+return 1
+"""
+
 
 class BusyNodes(harness.ProxyTest):
     """Each test has its own shard with one replica."""
@@ -27,7 +37,7 @@ class BusyNodes(harness.ProxyTest):
         pass
 
     def setUp(self):
-        self.cluster = harness.Cluster(2 if "transactions" in self.id() else 1, 1, 15000)
+        self.cluster = harness.Cluster(2 if "transactions" in self.id() or "slow_sequence" in self.id() else 1, 1, 15000)
         self.addCleanup(self.cluster.stop)
         self.meta = MetaCluster(1)
         self.addCleanup(self.meta.close)
@@ -142,6 +152,90 @@ class BusyNodes(harness.ProxyTest):
             self.assertEqual([direct.read() for _ in range(5)], [b"OK"] * 5)
         self.assertEqual(self.c("INCR", "counter"), 1)
         self.assertNotIn("is unresponsive", self.meta.leader().log())
+
+    def check_slow_sequence(self, *senders, rounds=4):
+        """Each sender runs a command of SLOW_S, and the next one after its reply. Two in a row would exceed both timeouts."""
+        self.configure("busy-timeout", 1700 * SLOW_S)
+        self.c.ok("CONFIG", "SET", "request-timeout", 1900 * SLOW_S if len(senders) == 1 else 2700 * SLOW_S)
+
+        def repeat(send, delay_s):
+            time.sleep(delay_s)  # a blocked server cannot report that it has started a command
+            for _ in range(rounds):
+                send()
+
+        workers = [harness.Worker(repeat, send, 0.1 + i) for i, send in enumerate(senders)]
+        replies = []
+        while any(worker.is_alive() for worker in workers):
+            replies.append(self.c("INCR", "counter"))
+            time.sleep(0.05)
+        self.assertNotIn("%s is unresponsive" % self.primary.addr, self.meta.leader().log())
+        self.assertEqual(replies, list(range(1, len(replies) + 1)))
+        for worker in workers:
+            worker.finish()
+        self.assertEqual(self.primary("ROLE")[0], b"master")
+
+    def direct_sender(self):
+        direct = self.primary.client(timeout=60)
+        self.addCleanup(direct.close)
+        return lambda: direct.ok("DEBUG", "SLEEP", SLOW_S)
+
+    def proxy_sender(self, proxy=None):
+        """Below the threshold, a script blocks the node like any other command, but its duration is exact."""
+        self.primary("CONFIG", "SET", "busy-reply-threshold", 60000)
+        client = (proxy or self.proxy).client(timeout=60)
+        self.addCleanup(client.close)
+        client.ok("GET", "counter")
+        return lambda: client.ok("EVAL", SLOW_SCRIPT, 1, "{counter}slow", SLOW_S)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    @pytest.mark.timing
+    def test_slow_sequence_of_a_direct_client(self):
+        self.check_slow_sequence(self.direct_sender(), rounds=3)
+
+    @pytest.mark.timing
+    def test_slow_sequence_of_two_direct_clients(self):
+        self.check_slow_sequence(self.direct_sender(), self.direct_sender(), rounds=3)
+
+    @pytest.mark.timing
+    def test_slow_sequence_through_the_proxy(self):
+        self.check_slow_sequence(self.proxy_sender())
+
+    @pytest.mark.timing
+    def test_slow_sequence_through_two_proxies(self):
+        other = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1})
+        self.addCleanup(other.stop)
+        self.check_slow_sequence(self.proxy_sender(), self.proxy_sender(other), rounds=3)
+
+    @pytest.mark.timing
+    def test_slow_sequence_that_blocks_the_replica_too(self):
+        """A slower replica still runs the previous write when the primary needs it to renew the lease."""
+        write = self.proxy_sender()
+        with self.replica.client() as replica:
+
+            def send():
+                running = harness.Worker(write)
+                time.sleep(SLOW_S - 0.2)
+                replica.send(harness.encode("DEBUG", "SLEEP", SLOW_S))
+                running.finish()
+
+            self.check_slow_sequence(send)
+
+    @pytest.mark.timing
+    def test_slow_write_reaches_the_replica_after_it_has_renewed_the_lease(self):
+        self.c.ok("ZADD", "{counter}scores", *(word for i in range(20000) for word in (i, i)))
+        fences, count = self.primary.info("keyway")["keyway_lease_fences"], 250
+        with self.primary.client(timeout=60) as direct:
+            while True:
+                began = time.monotonic()
+                direct.ok("ZUNIONSTORE", "{counter}union", count, *["{counter}scores"] * count)
+                elapsed_s = time.monotonic() - began
+                direct.ok("INCR", "counter")
+                if elapsed_s > SLOW_S:
+                    break
+                direct.ok("WAIT", 1, 0)
+                count = int(count * 1.3 * SLOW_S / elapsed_s)
+        self.assertEqual(self.primary.info("keyway")["keyway_lease_fences"], fences)
 
     def test_primary_that_serves_only_old_connections_is_replaced(self):
         """The metadata node loses every connection but its spare one, which is idle."""
