@@ -187,8 +187,6 @@ class BusyNodes(harness.ProxyTest):
         client.ok("GET", "counter")
         return lambda: client.ok("EVAL", SLOW_SCRIPT, 1, "{counter}slow", SLOW_S)
 
-    @pytest.mark.core
-    @pytest.mark.long
     @pytest.mark.timing
     def test_slow_sequence_of_a_direct_client(self):
         self.check_slow_sequence(self.direct_sender(), rounds=3)
