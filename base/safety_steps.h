@@ -15,6 +15,7 @@ enum kw_safety_step {
     KW_SAFETY_ELECTIONS,
     KW_SAFETY_IDENTITY,
     KW_SAFETY_REPLAY,
+    KW_SAFETY_REWRITE,
     KW_SAFETY_STEPS
 };
 
@@ -51,6 +52,9 @@ static inline const char *kw_safety_describe(unsigned step) {
     case KW_SAFETY_REPLAY:
         return "could not let its default user replay the append-only file. It may lack the writes of transactions "
                "and scripts. Set 'user default off ~* &* +@all', and restart the node before it rewrites that file.";
+    case KW_SAFETY_REWRITE:
+        return "cannot rewrite its append-only file after a full synchronization. It would lose its data in a restart. "
+               "Check its log, its free disk space, and that it has enough memory to fork.";
     default: return "has failed a safety step of a newer module. Its data may be at risk. Check its log for the fix.";
     }
 }

@@ -172,7 +172,11 @@ bool kw_cli_cluster_wait_in_sync(struct kw_cli_meta_link *link, const char *id) 
         bool is_early = id == NULL && kw_clock_ms() < deadline_ms - IN_SYNC_WAIT_MS + RECONNECT_MS;
         const redisReply *behind = find_out_of_sync(nodes, id, is_early);
         bool done = nodes != NULL && behind == NULL, expired = kw_clock_ms() >= deadline_ms;
-        if (!done && expired)
+        if (expired && kw_cli_node_is_saving(behind))
+            kw_report_error("Warning: Replica %s is still rewriting its append-only file, and would lose its data in a "
+                            "restart. Keep its primary running until `keyway-cli status` no longer shows it as saving.",
+                            kw_redis_map_string(behind, "address"));
+        else if (!done && expired)
             kw_report_error("Warning: %s %s is not in sync yet, so it cannot replace its primary automatically. Run "
                             "`keyway-cli status` to follow its progress.",
                             behind != NULL ? "Replica" : "A",

@@ -230,7 +230,8 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
     } else if (stale) {
         kw_str_printf(out,
                       "is unreachable, and no replica is in sync. Restart it. If it is lost, `keyway-cli failover %zu "
-                      "--force` promotes a replica, and loses %s from before the primary last responded.",
+                      "--force` promotes a replica, and loses %s from before the primary last responded. If the "
+                      "primary is only cut off, its later writes are lost.",
                       kw_cli_shard_number(shard), kw_cli_data_age(shard).text);
     } else if (replica_up && kw_redis_map_string(shard, "blocked")[0] != '\0') {
         kw_str_printf(out,

@@ -64,7 +64,7 @@ static bool is_behind(const struct kw_sync_watch *watch, const struct kw_sync_in
  * After a full sync, the append-only file has the earlier data until it is rewritten. A replica that restarts before
  * then must not pass for a complete copy. The module notes that in its lease file, so such a replica need not wait.
  */
-static bool can_vouch_for_its_file(const struct kw_node_info *replica) {
+static bool would_notice_an_old_file(const struct kw_node_info *replica) {
     if (!replica || kw_node_info_has_failed(replica, KW_SAFETY_LEASE_FILE)) return false;
     return replica->lease == KW_LEASE_HELD || (!replica->aof_rewriting && !replica->aof_stale);
 }
@@ -98,7 +98,7 @@ static enum kw_sync next_sync(const struct kw_sync_watch *watch, const struct kw
     /* Its promotion would mix the primaries, and a migration from Redis to Valkey can lose keys. */
     if (input->replica && kw_node_info_products_differ(input->replica, input->primary)) return KW_SYNC_OUT;
     bool caught_up = watch->reached_ms >= watch->since_ms && input->now_ms - watch->reached_ms < CAUGHT_UP_MS;
-    bool is_ready = caught_up && can_vouch_for_its_file(input->replica);
+    bool is_ready = caught_up && would_notice_an_old_file(input->replica);
     if (input->sync == KW_SYNC_OUT) {
         bool can_promise = !input->leased || (input->replica && input->replica->lease == KW_LEASE_HELD);
         return is_ready && can_promise ? KW_SYNC_JOINING : KW_SYNC_OUT;
@@ -108,7 +108,7 @@ static enum kw_sync next_sync(const struct kw_sync_watch *watch, const struct kw
     return is_ready && guards_lease && has_every_transaction(watch, input) ? KW_SYNC_IN : input->sync;
 }
 
-/* A transaction waits for the primary's current offset. Without one, the member may lack the PINGs at the end. */
+/* A transaction waits for the primary's current offset. If none waits, the member may lack the last PINGs. */
 static long long offset_to_owe(const struct kw_sync_input *input, bool covers) {
     long long offset = kw_write_history_offset_at(input->writes, input->primary_ms);
     if (covers || offset < 0) offset = input->primary->offset;

@@ -57,7 +57,9 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
     if (input->durable && lead == LEAD_POSSIBLE && member && own->aof_offset > 0 && !in_doubt)
         return info->offset + 1 >= replica->owed_offset &&
                kw_witness_has_quorum(input, (unsigned)replica->primary_index, (unsigned)(replica - input->nodes), 0);
-    return lead != LEAD_NONE || (!input->paused && !input->durable && !kw_candidate_check(input, replica));
+    if (lead != LEAD_NONE) return true;
+    bool has_only_saved_copy = info->aof_stale && own->aof_offset > 0;
+    return !has_only_saved_copy && !input->paused && !input->durable && !kw_candidate_check(input, replica);
 }
 
 /*

@@ -98,15 +98,22 @@ static void follow_moved_primary(struct kw_failover *failover, unsigned index, u
 }
 
 /* This only saves time, so a command that is lost is not repeated. */
+static void send_reconnect(struct kw_failover *failover, unsigned index) {
+    int primary = failover->map->nodes[index].primary_index;
+    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    if (primary < 0 || !probe || probe->info.lease == KW_LEASE_OFF) return;
+    const char *offset = KW_DECIMAL(failover->node_states[primary].writes.latest.offset);
+    const char *argv[] = {KW_LEASE_COMMAND, "RECONNECT", offset};
+    (void)kw_failover_command(failover, probe->id, NULL, NULL, KW_ARRAY_LEN(argv), argv);
+}
+
 static void reconnect_after_outage(struct kw_failover *failover, unsigned index) {
     struct kw_failover_node_state *node_state = &failover->node_states[index];
     if (!node_state->was_unreachable || node_state->health != KW_HEALTH_UP) return;
     const struct kw_probe *probe = kw_failover_probe_at(failover, index);
     if (!probe || probe->health != KW_HEALTH_UP) return;
-    const char *argv[] = {KW_LEASE_COMMAND, "RECONNECT"};
     node_state->was_unreachable = false;
-    if (probe->info.lease != KW_LEASE_OFF)
-        (void)kw_failover_command(failover, probe->id, NULL, NULL, KW_ARRAY_LEN(argv), argv);
+    send_reconnect(failover, index);
 }
 
 /* ---- stale claims */

@@ -26,6 +26,7 @@ static void remap_node_states(struct kw_failover *failover, struct kw_map *map) 
          */
         if (!map->nodes[at].primary || failover->map->nodes[i].primary) continue;
         failover->ended_ms = kw_clock_ms();
+        fresh[at].watch = (struct kw_sync_watch){0};
         fresh[at].writes = (struct kw_write_history){0};
         kw_failover_query(failover, map->nodes[at].id); /* transactions wait for its first grant */
     }

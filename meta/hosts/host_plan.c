@@ -37,6 +37,9 @@ static const struct kw_probe *probe_of(const struct planner *planner, const stru
 static bool has_current_data(const struct planner *planner, const struct kw_map_node *node) {
     const struct kw_probe *probe = probe_of(planner, node);
     if (!probe || !probe->info_ms || kw_failover_is_unavailable(planner->api->failover, node->id)) return false;
+    /* Until it has saved a full sync, a crash loses its data. If the host stops regardless, it is still the best copy.
+     */
+    if (probe->info.aof_stale && !planner->shuts_down) return false;
     return node->primary || node->sync == KW_SYNC_IN;
 }
 

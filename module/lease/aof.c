@@ -18,6 +18,7 @@
 #include "module/server/info.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
+#include "module/server/safety_steps.h"
 
 /*
  * After a restart, the replication offset that the loaded file reaches. It is negated if the file lacked confirmed
@@ -74,7 +75,9 @@ void kw_aof_on_loading(bool finished) {
     kw_lease_file_save_aof(record);
 }
 
-void kw_aof_invalidate(void) {
+void kw_aof_on_cron(void) {
+    bool is_saving = kw_lease_file->aof.is_outdated && rm.GetContextFlags(kw_context) & RM_HAS_AOF;
+    kw_safety_report(KW_SAFETY_REWRITE, is_saving && kw_info_rewrite_has_failed());
     needs_update = true;
 }
 
@@ -114,6 +117,7 @@ void kw_aof_update(void) {
  */
 void kw_aof_on_shutdown(void) {
     if (!has_started_up || kw_node_primary_id()[0]) return;
+    if (kw_info_aof().buffered > 0) return; /* the flush has failed, so this is no better than a crash */
     bool is_current = update();
     kw_aof_record record = kw_lease_file->aof;
     if (!is_current && record.offset > 0) record.offset = loaded_offset;
@@ -139,7 +143,7 @@ void kw_aof_on_replconf(rm_command *replconf) {
     uint64_t offset;
     if (!kw_replication_read_ack(replconf, &offset)) {
         if (kw_replication_is_ack_request(replconf)) kw_info_expect_frequent_reads();
-        kw_aof_invalidate();
+        needs_update = true;
         return;
     }
     if (recorded_offset > 0 && (int64_t)offset > recorded_offset) kw_info_expect_frequent_reads();

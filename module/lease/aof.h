@@ -8,8 +8,8 @@ void kw_aof_on_loading(bool finished);
 void kw_aof_on_shutdown(void);
 /* Records the writes that a REPLCONF confirms. If that fails on a primary, rewrites it so that it confirms nothing. */
 void kw_aof_on_replconf(rm_command *replconf);
-/* Requests an update of the record. Call it periodically. */
-void kw_aof_invalidate(void);
+/* Requests an update of the record, and reports a rewrite that has failed. Call it periodically. */
+void kw_aof_on_cron(void);
 /* Runs the requested update, if any. Call it before the server sends its replies. */
 void kw_aof_update(void);
 /* Call it for WAIT. It only saves work: the record is also stored in time without it. */

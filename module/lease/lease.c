@@ -6,7 +6,7 @@
  *   KW.LEASE EXTEND serial stamp offset member     on behalf of a member that lags; INFO returns the stamp
  *   KW.LEASE PREPARE term count [peer ...]         before a promotion; the first member is the former primary
  *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
- *   KW.LEASE RECONNECT                             after a network outage
+ *   KW.LEASE RECONNECT offset                      after a network outage; the offset is that of the primary
  *   KW.LEASE OFF
  *
  * The peers are the shard's other nodes. The first `count` of them are the members.
@@ -302,7 +302,7 @@ void kw_lease_on_cron(void) {
     kw_lease_file_retry();
     kw_divergence_tick();
     if (kw_lease_file->is_diverged) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
-    kw_aof_invalidate();
+    kw_aof_on_cron();
 }
 
 void kw_lease_on_loading(uint64_t phase) {
@@ -415,12 +415,21 @@ static int revoke(rm_context *context, const kw_node_id *primary, uint64_t now) 
 /*
  * TCP doubles its pause after each lost retransmission, so a connection can stay silent for as long again as an outage
  * has lasted. New connections work at once. Until the node has caught up, its shard may have no failover.
+ *
+ * A primary keeps the unsent writes of an open link, but only its backlog for a closed one. A replica that is far
+ * behind therefore keeps its link, or it would need a full synchronization. The nodes of a shard have the same
+ * settings.
  */
-static int reconnect(rm_context *context) {
-    if (!kw_server_is_busy()) {
-        kw_bus_close_links(NULL);
-        if (is_linked && kw_info_primary_silence_s() > 1) kw_order_follow();
-    }
+static int reconnect(rm_context *context, rm_string *offset_argument) {
+    uint64_t primary_offset;
+    if (!kw_string_to_number(offset_argument, INT64_MAX, &primary_offset))
+        return rm.ReplyWithError(context, "ERR syntax error");
+    if (kw_server_is_busy()) return rm.ReplyWithError(context, "TRYAGAIN the node is busy");
+    kw_bus_close_links(NULL);
+    kw_link_info link = kw_info_primary_link();
+    bool can_continue = (long long)primary_offset - link.offset < link.backlog_size / 2;
+    if (link.silence_s > 1 && can_continue)
+        (void)kw_call_succeeded(rm.Call(kw_context, "CLIENT", "ccc", "KILL", "TYPE", "master"), "close the link");
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
@@ -434,7 +443,7 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
     if (kw_text_is(verb, "extend") && argc == 6) return extend(context, argv, now);
     if (kw_text_is(verb, "revoke") && argc == 3 && read_id(&id, argv[2])) return revoke(context, &id, now);
     if (kw_text_is(verb, "prepare") && argc >= 4) return prepare(context, argv, argc);
-    if (kw_text_is(verb, "reconnect") && argc == 2) return reconnect(context);
+    if (kw_text_is(verb, "reconnect") && argc == 3) return reconnect(context, argv[2]);
     if (!kw_text_is(verb, "off") || argc != 2) return rm.ReplyWithError(context, "ERR syntax error");
     kw_rule_disable(&rule, now);
     apply_order();

@@ -146,8 +146,18 @@ long long kw_info_rejected_replication(void) {
     return read_number("stats", "unexpected_error_replies");
 }
 
-long long kw_info_primary_silence_s(void) {
-    return read_number("replication", "master_last_io_seconds_ago");
+bool kw_info_rewrite_has_failed(void) {
+    char status[8];
+    return read_string("persistence", "aof_last_bgrewrite_status", status, sizeof status) && strcmp(status, "ok") != 0;
+}
+
+kw_link_info kw_info_primary_link(void) {
+    sections info = read_section("replication");
+    kw_link_info result = {.silence_s = number_in(&info, "master_last_io_seconds_ago"),
+                           .offset = number_in(&info, "slave_repl_offset"),
+                           .backlog_size = number_in(&info, "repl_backlog_size")};
+    free_sections(&info);
+    return result;
 }
 
 long long kw_info_client_pauses(void) {

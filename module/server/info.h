@@ -16,6 +16,12 @@ typedef struct {
     bool has_synced;                     /* false for a replica that has not synchronized since it started */
 } kw_aof_info;
 
+/* A replica's link to its primary. */
+typedef struct {
+    long long silence_s;            /* since it last received data; not positive if there is no link */
+    long long offset, backlog_size; /* this node's own, in bytes */
+} kw_link_info;
+
 /* Makes the reads of the next moment cheaper, at the price of showing them in MONITOR. Their results do not change. */
 void kw_info_expect_frequent_reads(void);
 kw_replication_info kw_info_replication(bool as_replica);
@@ -27,8 +33,9 @@ bool kw_info_replicas_have(long long offset, uint64_t wanted);
 /* These count the errors that the server has sent to anyone, and to its primary. CONFIG RESETSTAT resets them. */
 long long kw_info_error_replies(void);
 long long kw_info_rejected_replication(void);
-/* Returns for how many seconds a linked replica has received nothing from its primary. */
-long long kw_info_primary_silence_s(void);
+/* Returns true if the last rewrite of the append-only file has failed. */
+bool kw_info_rewrite_has_failed(void);
+kw_link_info kw_info_primary_link(void);
 /* Counts the calls of CLIENT PAUSE, including the module's. CONFIG RESETSTAT resets it too. */
 long long kw_info_client_pauses(void);
 bool kw_info_is_valkey(void);

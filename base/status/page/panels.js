@@ -77,6 +77,7 @@ function nodeState(node) {
   if (node.busy) return state("warn", "busy");
   if (!node.up) return state("bad", node.failed ? "failed" : node.reachable === 0 ? "unreachable" : "not serving");
   if (node.reachable < 0) return state("muted", "unknown");
+  if (node.sync === "saving") return state("warn", "saving");
   if (node.sync === "out-of-sync") return state("warn", "out of sync");
   return node.linked === 0 ? state("warn", "not replicating") : state("good", "up");
 }

@@ -4,6 +4,7 @@ The sequences that drop packets are in the failover simulator and in `./dev benc
 """
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -88,16 +89,38 @@ class SecondFaults(harness.ProxyTest):
             self.primary.kill(stop)
         self.assertEqual(self.replica("DBSIZE"), 1)
 
+    def begin_endless_rewrite(self):
+        self.stop_replica()
+        self.c.ok("APPEND", self.key, " later")
+        self.replica.config["rdb-key-save-delay"] = 60 * 1000 * 1000
+        self.replica.config["aof-use-rdb-preamble"] = "no"  # Valkey would reuse the snapshot instead of rewriting
+        self.replica.start()
+        self.addCleanup(self.replica, "CONFIG", "SET", "appendonly", "no")  # stops the child process
+        self.wait_sync("saving")
+
+    def test_failed_rewrite_is_an_alert(self):
+        self.start()
+        self.begin_endless_rewrite()
+        child = re.findall(r"rewriting started by pid (\d+)", self.replica.log_tail(100))[-1]
+        os.kill(int(child), signal.SIGKILL)
+        self.wait_status("cannot rewrite its append-only file")
+
+    def test_reconnect_replaces_a_silent_link_unless_that_needs_a_full_sync(self):
+        self.start()
+        self.primary("CONFIG", "SET", "repl-ping-replica-period", 3600)
+        wait_until(lambda: int(self.replica.info("replication")["master_last_io_seconds_ago"]) > 1, 30, "a silent link")
+        before, offset = self.primary.info("stats"), int(self.primary.info("replication")["master_repl_offset"])
+        self.replica("KW.LEASE", "RECONNECT", offset + 2**30)
+        self.assertGreater(int(self.replica.info("replication")["master_last_io_seconds_ago"]), 1)
+        self.replica("KW.LEASE", "RECONNECT", offset)
+        wait_until(lambda: self.primary.info("stats")["sync_partial_ok"] != before["sync_partial_ok"], 30, "a new link")
+        self.assertEqual(self.primary.info("stats")["sync_full"], before["sync_full"])
+
     @pytest.mark.core
     @pytest.mark.long
     def test_replica_is_promoted_while_it_rewrites_its_file(self):
         self.start()
-        self.stop_replica()
-        self.c.ok("APPEND", self.key, " later")
-        self.replica.config["rdb-key-save-delay"] = 60 * 1000 * 1000
-        self.replica.start()
-        self.addCleanup(self.replica, "CONFIG", "SET", "appendonly", "no")  # stops the child process
-        self.wait_sync("saving")
+        self.begin_endless_rewrite()
         self.primary.kill()
         self.assertEqual(self.c("GET", self.key), b"written later")
 

@@ -466,6 +466,8 @@ class Redis(Service):
         status, node, shard = self.place()
         if status["operations"]:
             raise NotYet("a failover or slot migration is in progress")
+        if shard and any(n["sync"] == "saving" and n["address"] in shard["replicas"] for n in status["nodes"]):
+            raise Transferring(f"a replica of shard {shard['shard']} is rewriting its append-only file")
         if shard and shard["address"] == node["address"]:
             self.fail_over(shard)
         elif shard and (shard["down"] or not any(n["address"] == shard["address"] and n["reachable"] == 1 for n in status["nodes"])):
