@@ -9,6 +9,10 @@
  *   limit      Replaces MAX_FAILURES once an operator has asked for another attempt
  *   attempt    "PROCESS TICKET" of the attempt that may be running
  *
+ * A recorded attempt spends most of its time waiting for the replicas and the coordinator, so that is when an unrelated
+ * crash tends to strike. A process therefore saves in a local file which attempt it is starting. If the node restarts,
+ * only that one counts. Any other had not started, or had ended before the next one got its turn.
+ *
  * A parked transaction holds two more locks in each of its slots: KW_PARKED_LOCK followed by its ID, and KW_PARKED_LOCK
  * itself unless another parked transaction has it.
  */
@@ -66,11 +70,39 @@ static bool take_turn(kw_step *s, int slot) {
     return true;
 }
 
+/* Never 0. A collision counts an attempt that was harmless. */
+static int64_t hash_of_id(const kw_step *s) {
+    return (int64_t)kw_text_hash(s->id) + 1;
+}
+
+static void save_last_started(const kw_step *s, int64_t hash) {
+    const kw_step_node *node = s->server->node;
+    s->server->save_attempts((kw_attempt_record){node->process, node->primary_since_ms, hash});
+}
+
+/* Starts this term's record unless it exists, and keeps what an earlier process has left. */
+static void open_record(const kw_step *s) {
+    kw_step_node *node = s->server->node;
+    kw_attempt_record saved = s->server->load_attempts();
+    bool is_own = saved.process == node->process;
+    if (!is_own) node->earlier = saved;
+    if (!is_own || saved.primary_since_ms != node->primary_since_ms)
+        save_last_started(s, is_own ? saved.last_started : 0);
+}
+
+/* Returns true if this node's earlier process is known not to have died in an attempt that it recorded for the step. */
+static bool earlier_died_elsewhere(const kw_step *s) {
+    const kw_attempt_record *earlier = &s->server->node->earlier;
+    return earlier->process && earlier->last_started != hash_of_id(s);
+}
+
 /* A coordinator changes its ticket when a recorded attempt gets no reply, so one with the same ticket did no harm. */
 static bool has_failed(const kw_step *s, kw_text attempt) {
     uint64_t process;
-    return kw_text_read_number(&attempt, UINT64_MAX, &process) && process != (uint64_t)s->server->node->process &&
-           !(kw_text_skip(&attempt, " ") && kw_text_equals(attempt, s->ticket));
+    const kw_step_node *node = s->server->node;
+    if (!kw_text_read_number(&attempt, UINT64_MAX, &process) || process == (uint64_t)node->process) return false;
+    if (process == (uint64_t)node->earlier.process && earlier_died_elsewhere(s)) return false;
+    return !(kw_text_skip(&attempt, " ") && kw_text_equals(attempt, s->ticket));
 }
 
 bool kw_step_check_attempt(kw_step *s, int slot) {
@@ -79,14 +111,20 @@ bool kw_step_check_attempt(kw_step *s, int slot) {
     kw_text state = state_of(s, slot, s->id), attempt = s->server->get_field(&s->scratch, state, TEXT("attempt"));
     long long failures = kw_step_get_count(s, state, TEXT("failures"), -1);
     if (!s->flags.repeated) return kw_step_check(s, failures < 0, "QUEUED");
-    if (failures < 0) {
+    bool lacks_count = failures < 0;
+    if (lacks_count) {
         /* The first attempt has no record. It counts if this node has replaced the one that may have received it. */
         failures = s->known_failures > node_is_newer(s) ? s->known_failures : node_is_newer(s);
         if (failures == 0 && s->server->now_ms() - node->primary_since_ms > NEW_PRIMARY_MS) return true;
     }
+    open_record(s);
+    /* A power failure can lose the count. The coordinator's then includes the attempt on the earlier process. */
+    bool earlier_was_successor = (uint64_t)node->earlier.primary_since_ms > s->since_ms;
+    if (lacks_count && failures == MAX_FAILURES && earlier_was_successor && earlier_died_elsewhere(s)) failures--;
     kw_text own = kw_arena_join(&s->scratch, LIST(kw_arena_integer(&s->scratch, node->process), TEXT(" "), s->ticket));
     if (s->flags.recorded && kw_text_equals(attempt, own)) {
         node->turn.ticket[0] = '\0';
+        save_last_started(s, hash_of_id(s));
         kw_step_set_fields(s, state, LIST(TEXT("attempt"), {0}, TEXT("failures"), {0}, TEXT("limit"), {0}));
         return !s->error.length;
     }

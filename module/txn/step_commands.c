@@ -335,6 +335,8 @@ static kw_step_server server = {
     .reserve = kw_reservation_set,
     .is_reserved = kw_reservation_blocks,
     .count_rejection = kw_rejection_count,
+    .load_attempts = kw_attempt_file_load,
+    .save_attempts = kw_attempt_file_save,
     .reply = reply_with,
     .reply_string = reply_string,
 };

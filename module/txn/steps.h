@@ -13,6 +13,7 @@
 #include "module/lib/arena.h"
 #include "module/lib/slots.h"
 #include "module/server/catalog.h"
+#include "module/txn/attempt_file.h"
 
 enum {
     KW_CALL_CLIENT = 1 << 0, /* applies the caller's permissions, and the rules for the calls of a script */
@@ -27,6 +28,7 @@ enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2, KW_MAX_ID_LENGTH = 80, KW_SERVED_PERIO
 typedef struct {
     long long process;          /* a positive number that no other process of the shard has had */
     long long primary_since_ms; /* wall clock; when it last loaded its data or changed its role */
+    kw_attempt_record earlier;  /* the last record that an earlier process of this node has saved */
     struct {
         char id[KW_MAX_ID_LENGTH + 1], ticket[KW_MAX_ID_LENGTH + 1]; /* the ticket is empty if there is none */
         int slot;
@@ -88,6 +90,10 @@ typedef struct {
     bool (*is_reserved)(int slot, uint64_t since_ms);
     void (*count_rejection)(int slot);
     long long (*now_ms)(void); /* wall clock */
+
+    /* The record outlives the process, but is not replicated. See attempt_file.h. */
+    kw_attempt_record (*load_attempts)(void);
+    void (*save_attempts)(kw_attempt_record record);
 
     /* Each function below replies once, with a well-formed reply or with a bulk string. */
     void (*reply)(kw_text reply);

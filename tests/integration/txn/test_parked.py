@@ -223,6 +223,34 @@ class WithRestarts(ParkedTest):
         self.assertSuccess(result, "%s) has run part of the transaction" % home.addr, "%s) has NOT applied" % self.node.addr)
         self.assertEqual(self.balances(), [70, 100])
 
+    def test_attempt_that_has_not_started_does_not_count(self):
+        """The test is the coordinator, so that it can kill the node between the record of an attempt and its start."""
+        self.proxy.stop()
+        slot, since_ms = harness.slot_of(self.b), int(time.time() * 1000)
+
+        def step(name, flags, *args):
+            request = encode(name, "%d-0-N-test" % since_ms, flags, since_ms, 0, 2, 0, 1, self.b, 1, slot, *args)
+            return self.node("KW.STEP", request.partition(b"\r\n")[2]).split(b"\r\n")[1]
+
+        def apply(ticket, flags="", known_failures=0):
+            return step("apply", "repeated " + flags, ticket, known_failures, 2, slot, encode("INCR", self.b))
+
+        def crash():
+            wait_until(lambda: self.node.info("persistence")["aof_buffer_length"] == "0", what="the append-only file to be written")
+            self.node.kill()
+            self.node.start()
+            wait_until(lambda: self.node("SET", self.b + "free", 1), 30, "the node to accept writes")
+
+        self.assertEqual(step("lock", ""), b"OK")
+        for ticket in ("first", "second"):
+            crash()
+            self.assertEqual(apply(ticket), b"RECORDED")
+        # A power failure can also lose the node's count, so that the coordinator's applies.
+        self.node("EVAL", ENTER_AND_CALL, 0, "DEL", *self.node("KEYS", "keyway:{*}txn:*-test"))
+        crash()
+        self.assertEqual([apply("third", known_failures=2), apply("third", "recorded ")], [b"RECORDED", b"OK"])
+        self.assertEqual(self.node("GET", self.b), b"101")
+
     def test_uncommitted_step_is_not_repeated(self):
         slow_start = "redis.call('INCR', KEYS[1]) for i = 1, 2e9 do end redis.call('INCR', KEYS[2])"
         for command in (("EVAL", slow_start, 2, self.b, self.a), ("EVAL_RO", SLOW_READ, 2, self.a, self.b)):

@@ -100,6 +100,8 @@ static struct world {
     struct message messages[MAX_MESSAGES];
     unsigned run_count;
     kw_step_node nodes[SHARDS]; /* the current primaries */
+    kw_attempt_record files[SHARDS];
+    bool restarts; /* a failed primary returns with its file, instead of being replaced */
     unsigned processes;
     bool durable, hops_forever, fails_over, copies_keys;
     struct {
@@ -116,7 +118,15 @@ static struct {
     unsigned finished_on_copies, left_copies;
 } totals;
 /* Protocol rules that the test breaks while delivering calls. */
-static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER, SILENCE_IGNORED, CANCELED_LATE } sabotage;
+static enum sabotage {
+    NONE,
+    HOME_RELEASED_LAST,
+    NO_WAIT,
+    NO_BARRIER,
+    SILENCE_IGNORED,
+    CANCELED_LATE,
+    START_UNSAVED
+} sabotage;
 static lua_State *lua;
 static struct kw_scripts *scripts;
 static struct kw_script_cache *cache;
@@ -260,6 +270,15 @@ static void server_reply(kw_text reply) { kw_str_append(&step_reply, reply.bytes
 static void server_reply_string(kw_text text) { kw_str_resp_bulk(&step_reply, text.bytes, text.length); }
 /* clang-format on */
 
+static kw_attempt_record server_load_attempts(void) {
+    return world.files[running_node - world.nodes];
+}
+
+static void server_save_attempts(kw_attempt_record record) {
+    if (sabotage == START_UNSAVED) record.last_started = 0;
+    world.files[running_node - world.nodes] = record;
+}
+
 /* Runs a command of a script or a coordinator in the module, and returns its reply in RESP. */
 static int lua_run_in_module(lua_State *state) {
     server = (kw_step_server){.node = running_node,
@@ -280,6 +299,8 @@ static int lua_run_in_module(lua_State *state) {
                               .features.is_blocked = server_is_blocked,
                               .features.update_name = server_update_name,
                               .now_ms = server_now_ms,
+                              .load_attempts = server_load_attempts,
+                              .save_attempts = server_save_attempts,
                               .reply = server_reply,
                               .reply_string = server_reply_string};
     kw_text argv[8];
@@ -653,6 +674,7 @@ static void trace(const char *label, const struct kw_str *resp) {
 static void fail_over(unsigned shard, unsigned lost_steps) {
     if (tracing) printf("%9.3f shard %u fails over\n", (double)world.now_us / MS, shard);
     call_model("fail_over", "uu", shard, lost_steps);
+    if (!world.restarts) world.files[shard] = (kw_attempt_record){0};
     world.nodes[shard] = (kw_step_node){.process = ++world.processes, .primary_since_ms = now().wall_ms + 1};
     for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
         if (message->stage != REPLICATING || message->shard != shard) continue;
@@ -816,6 +838,7 @@ static void create_world(unsigned seed) {
         client->is_multi = client->may_merge = true;
     }
     world.killer.exists = seed % 3 == 1;
+    world.restarts = seed % 5 < 2;
     world.fails_over = seed % 6 != 1;
     if (world.killer.exists) world.clients[0].workload %= READ;
     for (size_t i = 0; i < TRANSACTIONS && !world.fails_over; i++) world.clients[i].start_us = after(5 * MS);
@@ -925,6 +948,7 @@ static void test_every_rule_is_needed(void **state) {
         {"each step is replicated before the next one", "", NO_WAIT},
         {"a repeated step waits for the first one's writes", "", NO_BARRIER},
         {"a step without a reply is suspect", "", SILENCE_IGNORED},
+        {"a node saves which attempt it starts", "", START_UNSAVED},
     };
     (void)state;
     for (size_t i = 0; i < KW_ARRAY_LEN(mutations); i++) {
