@@ -23,6 +23,7 @@
 #include "proxy/scripting/scripting.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/cross_slot.h"
+#include "proxy/txn/handover.h"
 #include "proxy/txn/scheduler.h"
 
 /* Commands that share a handler. */
@@ -85,6 +86,11 @@ static bool run_unplannable(const struct kw_call *call, const struct kw_plan *pl
     return kw_cross_slot_run_or_reject(call, plan);
 }
 
+static void topology_changed(struct kw_worker *worker) {
+    kw_pubsub_on_topology(worker);
+    kw_txn_handover_update(worker);
+}
+
 static void closing(struct kw_session *session) {
     kw_lock_on_disconnect(session);
     kw_script_registry_cancel(session);
@@ -145,6 +151,7 @@ const struct kw_features kw_features = {
 
     .handed_over = kw_pubsub_on_new_owner,
     .slots_moved = kw_tracking_flush_all,
-    .topology_changed = kw_pubsub_on_topology,
+    .topology_changed = topology_changed,
+    .steps_are_settled = kw_txn_handover_is_settled,
     .writes_lost = kw_wait_on_writes_lost,
 };

@@ -32,7 +32,9 @@ enum {
     RETRY_MS = 200,      /* before resending a TAKEOVER that had no effect */
     EPOCH_POLL_MS = 20,  /* between polls of a replica's highest known epoch */
     OFFSET_POLL_MS = 2,  /* between polls of a node that is catching up */
-    CATCH_UP_MS = 1500,  /* a planned failover is canceled if the replica has not caught up by then */
+    CONFIRM_MS = 3000,   /* a planned failover is canceled if the proxies have unconfirmed writes for this long */
+    CATCH_UP_MS = 1500,  /* or if the replica then needs this long to catch up */
+    DEMOTE_MS = 4000,    /* for a slow old primary to step down, before the writes that wait on it are given up */
     GOSSIP_MS = 500,     /* for the last failover to propagate to all nodes */
     PAUSE_MS = 1000,     /* PAUSE is renewed after this, so that it outlasts a new TAKEOVER */
     GIVE_UP_MS = 5000,   /* before lifting a useless fence, or abandoning an unresponsive replica */
@@ -382,16 +384,18 @@ static bool is_isolated(struct kw_failover_next *next, const struct kw_failover_
     const struct kw_failover_progress *progress = &input->progress;
     const struct kw_failover_node *old = &input->nodes[from];
     bool planned = input->op->reason == KW_FAILOVER_PLANNED;
+    bool is_cut_off = old->health == KW_HEALTH_UNRESPONSIVE && !old->busy;
+    bool is_overdue = input->now_ms - last_takeover_ms(input) >= DEMOTE_MS;
     if (old->health == KW_HEALTH_GONE && !old->info) return true;
     if (is_demoted(input, old)) {
         /* The previous leader may have paused it. */
-        bool holds = planned && !progress->resumed && input->now_ms - progress->since_ms < KW_FAILOVER_HOLD_MS;
-        if (!holds || old->health != KW_HEALTH_UP) return true;
+        bool holds = planned && !progress->resumed && input->now_ms - last_takeover_ms(input) < KW_FAILOVER_HOLD_MS;
+        bool may_respond = old->health == KW_HEALTH_UP || (old->busy && !is_overdue);
+        if (!holds || !may_respond) return true;
         set_action(next, KW_DO_RESUME, (int)from, NULL);
     } else if (!planned && progress->fenced_ms) {
         return true;
-    } else if (planned &&
-               (old->health == KW_HEALTH_UNRESPONSIVE || input->now_ms - progress->since_ms >= CATCH_UP_MS)) {
+    } else if (planned && (is_cut_off || is_overdue)) {
         record(next, input->op, input->op->to);
         next->op.reason = KW_FAILOVER_UNRESPONSIVE;
     } else if (old->health == KW_HEALTH_UP) {
@@ -432,7 +436,9 @@ static bool caught_up(struct kw_failover_next *next, const struct kw_failover_in
     const struct kw_failover_node *old = &input->nodes[from], *candidate = &input->nodes[to];
     if (old->health != KW_HEALTH_UP) {
         cancel_when_safe(next, input, from, to, "the primary became unreachable");
-    } else if (progress->resumed || input->now_ms - progress->since_ms >= CATCH_UP_MS) {
+    } else if (!progress->fenced_ms && input->now_ms - progress->since_ms >= CONFIRM_MS) {
+        cancel_when_safe(next, input, from, to, "the replicas did not catch up with a proxy's pending writes in time");
+    } else if (progress->resumed || (progress->fenced_ms && input->now_ms - progress->fenced_ms >= CATCH_UP_MS)) {
         cancel_when_safe(next, input, from, to, "the replica did not catch up in time");
     } else if (input->awaits_migration) {
         wait_for(next, REPLY_WAIT_MS); /* both were recorded at the same time */

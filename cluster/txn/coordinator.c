@@ -159,6 +159,8 @@ static void reset_attempt(struct kw_txn *txn) {
         txn->hops.was_lost = false;
     txn->hops.nonce[0] = '\0';
     txn->hops.failures = 0;
+    /* A heartbeat that has lapsed, as in a planned failover, concerns only the attempt that it belonged to. */
+    if (txn->crash.unanswered == 0) txn->crash.is_possible = false;
     kw_str_clear(&txn->reply_bytes);
     kw_str_clear(&txn->hops.copies);
     txn->hops.copies_count = 0;

@@ -22,8 +22,7 @@ enum {
     POLL_WAIT_MS = 100,
     RETRY_MS = 20,
     ALARM_GRACE_MS = 300,
-    FENCE_MS = 100,   /* for the proxies to acknowledge a fence */
-    CONFIRM_MS = 800, /* instead, in a planned failover: they first confirm their last durable writes */
+    FENCE_MS = 100, /* for the proxies to acknowledge a fence */
 };
 
 void kw_failover_step_done(struct kw_failover *failover, bool ok) {
@@ -186,14 +185,16 @@ static void execute_step(struct kw_failover *failover, const struct kw_failover_
     if (next->wait_ms) kw_task_schedule(&failover->task, next->wait_ms);
 }
 
-/* A fence spares the proxies' clients from writes in doubt. A proxy that does not respond must not delay a failover. */
+/*
+ * A fence spares the proxies' clients from writes in doubt. A slow proxy must not prolong an outage, but a planned
+ * failover waits for every proxy that is alive.
+ */
 static void check_fence(struct kw_failover *failover, uint64_t now) {
     struct kw_failover_progress *progress = &failover->progress;
     if (!failover->op_version || progress->fenced_ms) return;
     bool acknowledged = failover->options.fenced(failover->options.ctx, failover->op_version);
-    uint64_t limit_ms = failover->op.reason == KW_FAILOVER_PLANNED ? CONFIRM_MS : FENCE_MS;
-    if (!acknowledged && now - progress->since_ms < limit_ms) return;
-    progress->fenced_ms = now;
+    bool is_overdue = failover->op.reason != KW_FAILOVER_PLANNED && now - progress->since_ms >= FENCE_MS;
+    if (acknowledged || is_overdue) progress->fenced_ms = now;
 }
 
 unsigned kw_durability_weakest(const struct kw_meta_state *state) {

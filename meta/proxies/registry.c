@@ -11,6 +11,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/table.h"
+#include "cluster/failover/operation_record.h"
 #include "cluster/proxies/lease.h"
 #include "meta/failover/failover.h"
 #include "meta/proxies/registry.h"
@@ -19,6 +20,7 @@
 
 enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
 enum { LATE_MS = 1500, UNRESPONSIVE_MS = 3000 };
+enum { PLANNED_LATE_MS = 2500 }; /* below CONFIRM_MS in cluster/failover/step_planner.c */
 
 struct proxy_state {
     struct kw_table_node node;
@@ -110,8 +112,21 @@ static void on_free(struct kw_api *api) {
 
 /* ---- acknowledgments: id version */
 
+static bool is_failover_planned(const struct kw_api *api) {
+    struct kw_failover_op op;
+    struct kw_ptable_item item;
+    return kw_api_lookup(api, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
+           kw_failover_op_parse(&op, item.value, item.value_len) && op.reason == KW_FAILOVER_PLANNED;
+}
+
+/* Returns how long after its last report a proxy is still awaited. A planned failover can afford to be patient. */
+static uint64_t patience_ms(const struct kw_api *api, enum kw_proxy_ack ack) {
+    if (ack == KW_PROXY_FLUSHED) return RECENT_MS;
+    return ack == KW_PROXY_FENCED && is_failover_planned(api) ? PLANNED_LATE_MS : LATE_MS;
+}
+
 bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version) {
-    const uint64_t recent_ms = ack == KW_PROXY_FLUSHED ? RECENT_MS : LATE_MS;
+    const uint64_t recent_ms = patience_ms(api, ack);
     const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
     struct kw_ptable_item item;
     uint64_t cursor = 0;

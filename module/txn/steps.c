@@ -425,7 +425,9 @@ static void step_resolve(kw_step *s) {
     }
     if (s->flags.take_over) leave_tombstone(s, s->home_slot, TEXT("GONE"));
     kw_step_status(s, "COMMITTED");
-    kw_buffer_header(&s->reply, ':', kw_step_get_count(s, record_name(s), TEXT("heartbeat"), 0));
+    /* No heartbeat gets through during a failover. A new primary reports another value, so a recovery starts over. */
+    long long heartbeats = kw_step_get_count(s, record_name(s), TEXT("heartbeat"), 0);
+    kw_buffer_header(&s->reply, ':', s->server->node->primary_since_ms + heartbeats);
     if (s->flags.wants_program) reply_with_program(s);
 }
 

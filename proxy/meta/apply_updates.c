@@ -27,6 +27,7 @@
 #include "cluster/topology/topology.h"
 #include "lua/registry/scripts.h"
 #include "meta/locks/prefix/state/emulation.h"
+#include "proxy/core/features.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/cluster_settings.h"
@@ -35,12 +36,13 @@
 enum {
     LEADERLESS_MS = 2000, /* an election takes less time */
     ACK_POLL_MS = 1,      /* writes usually finish sooner */
+    ACK_REPEAT_MS = 200,  /* while a fence lasts */
     PUBLISHED_MS = 100,   /* upper bound for a new topology to reach the workers */
 };
 
 static const char service[] = "metadata service", settings[] = "cluster-wide settings";
 
-/* Acknowledges a push once it has taken effect on every worker. Without that, the leader continues after a timeout. */
+/* Acknowledges a push once it has taken effect on every worker. */
 struct ack {
     struct kw_meta_sync *sync;
     const char *subcommand; /* of KEYWAY PROXY */
@@ -190,7 +192,7 @@ static void on_workers_polled(void *ctx, bool is_in_effect) {
         uv_timer_start(&ack->timer, poll_workers, ACK_POLL_MS, 0);
         return;
     }
-    kw_meta_client_command(sync->client, ack->on_reply, NULL, "KEYWAY PROXY %s %s %llu", ack->subcommand,
+    kw_meta_client_command(sync->client, ack->on_reply, ack, "KEYWAY PROXY %s %s %llu", ack->subcommand,
                            sync->server->info.run_id, (unsigned long long)ack->version);
 }
 
@@ -201,7 +203,14 @@ static void poll_workers(uv_timer_t *timer) {
     kw_server_barrier(ack->sync->server, ack->is_in_effect, on_workers_polled, ack);
 }
 
-static void on_fence_acked(void *ctx KW_UNUSED, int err, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
+static bool is_settled(const struct kw_worker *worker) {
+    return kw_durable_is_settled(worker) && kw_features.steps_are_settled(worker);
+}
+
+/* A planned failover cannot continue without the acknowledgment, and a new leader has none, so it is repeated. */
+static void on_fence_acked(void *ctx, int err, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
+    struct ack *fence = ctx;
+    if (fence->is_valid && !fence->sync->closed) uv_timer_start(&fence->timer, poll_workers, ACK_REPEAT_MS, 0);
     if (err) kw_log(KW_LOG_VERBOSE, "Cannot acknowledge a fence to the metadata leader: %s.", kw_error_text(err));
 }
 
@@ -486,10 +495,7 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
         .server = opts->server,
         .hooks = opts->hooks,
         .overrides.cfg = opts->server->cfg,
-        .fence = {.sync = sync,
-                  .subcommand = "FENCED",
-                  .is_in_effect = kw_durable_is_settled,
-                  .on_reply = on_fence_acked},
+        .fence = {.sync = sync, .subcommand = "FENCED", .is_in_effect = is_settled, .on_reply = on_fence_acked},
         .flush = {.sync = sync, .subcommand = "FLUSHED", .is_in_effect = has_no_script_writes},
     };
     struct kw_meta_watch_options options = {

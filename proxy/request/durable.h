@@ -32,6 +32,8 @@ static inline bool kw_durable_is_recorded(const struct kw_worker *worker, unsign
 
 /* Returns true if the node has enough replicas for the write and is not about to be replaced. */
 bool kw_durable_may_send(const struct kw_request *req, const struct kw_node *node);
+/* Returns the node that a planned failover is replacing, or NULL. Only one failover runs at a time. */
+const struct kw_node *kw_durable_leaving_node(const struct kw_worker *worker);
 /* Returns true if no durable write is in flight to a node that is being replaced. */
 bool kw_durable_is_settled(const struct kw_worker *worker);
 /* Returns true if the request's node has lacked replicas for long enough that the write must be rejected. */

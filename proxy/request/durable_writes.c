@@ -68,11 +68,16 @@ static bool has_pending_write(const struct kw_link *link) {
     return link->head && link->head->flags & KW_REQF_DURABLE && !kw_request_is_blocking(link->head);
 }
 
+const struct kw_node *kw_durable_leaving_node(const struct kw_worker *worker) {
+    const struct kw_node *node = worker->nodes;
+    while (node && !(node->leaving && node->in_topology)) node = node->next;
+    return node;
+}
+
 bool kw_durable_is_settled(const struct kw_worker *worker) {
-    for (const struct kw_node *node = worker->nodes; node; node = node->next) {
-        for (const struct kw_link *link = node->leaving ? node->all : NULL; link; link = link->next) {
-            if (has_pending_write(link)) return false;
-        }
+    const struct kw_node *node = kw_durable_leaving_node(worker);
+    for (const struct kw_link *link = node ? node->all : NULL; link; link = link->next) {
+        if (has_pending_write(link)) return false;
     }
     return true;
 }
@@ -92,11 +97,16 @@ static bool lacks_members(const struct kw_request *req, const struct kw_node *no
     return members < req->replicas && replicas_are_lagging(node, false);
 }
 
+/* During a planned failover, the new primary has no replica until the old one follows it, however long that takes. */
+static bool are_replicas_known(struct kw_worker *worker) {
+    return kw_worker_now_us(worker) - worker->routes.topology_us >= SETTLED_US && !kw_durable_leaving_node(worker);
+}
+
 bool kw_durable_must_reject(struct kw_worker *worker, const struct kw_request *req) {
     const struct kw_node *node = kw_request_node(worker, req);
     /* A redirect's target may still be listed as a replica, so its own replicas are not known yet. */
     return node && node->serves_slots && !node->failed && (lacks_replicas(req, node) || lacks_members(req, node)) &&
-           kw_worker_now_us(worker) - worker->routes.topology_us >= SETTLED_US;
+           are_replicas_known(worker);
 }
 
 bool kw_durable_reply_noreplicas(struct kw_worker *worker, struct kw_request *req) {

@@ -98,8 +98,8 @@ static void mark_successors(struct kw_worker *worker, const struct kw_topology *
         bool served = was >= 0 && old->nodes[was].slot_count > 0;
         if (!node || node->serves_slots || node->successor || served) continue;
         node->successor = by_index[now];
-        /* The fence lasts only milliseconds, so this proxy may have missed it. */
-        if (!old->nodes[before].reachable) kw_node_close_links(node, replaced);
+        /* The fence lasts only milliseconds, so this proxy may have missed it. A leaving node is only slow. */
+        if (!old->nodes[before].reachable && !node->leaving) kw_node_close_links(node, replaced);
     }
 }
 

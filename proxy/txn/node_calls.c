@@ -193,6 +193,7 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
 
 static void send_or_finish(struct kw_txn_transfer *transfer) {
     struct kw_str error = {0};
+    if (kw_txn_handover_hold(transfer)) return;
     if (!send_call(transfer, &error))
         finish(transfer, KW_TXN_NOT_SENT, error.len ? &(struct kw_arg){error.data, error.len} : NULL);
     kw_str_deinit(&error);
@@ -225,7 +226,8 @@ static void collect(struct kw_txn_transfer *transfer) {
     struct kw_arg reply = {transfer->reply, transfer->reply_len};
     bool lacks_script = reply.data && transfer->call->script && !transfer->loads_script &&
                         kw_resp_is_error(reply.data, reply.len, "NOSCRIPT");
-    if (transfer->state == KW_TRANSFER_WATCHING || lacks_script || transfer->was_refused) {
+    bool is_unsent = transfer->state == KW_TRANSFER_WATCHING || transfer->state == KW_TRANSFER_HELD;
+    if (is_unsent || lacks_script || transfer->was_refused) {
         kw_free(transfer->reply);
         transfer->reply = NULL;
         transfer->loads_script = lacks_script;
@@ -247,6 +249,11 @@ static void collect(struct kw_txn_transfer *transfer) {
         reply = (struct kw_arg){outage.data, outage.len};
     finish(transfer, reply.data ? KW_TXN_REPLIED : lost, &reply);
     kw_str_deinit(&outage);
+}
+
+void kw_txn_transfers_drop_held(struct kw_txn_scheduler *scheduler) {
+    for (struct kw_txn_transfer *transfer; (transfer = kw_txn_handover_take(scheduler));)
+        finish(transfer, KW_TXN_NOT_SENT, NULL);
 }
 
 void kw_txn_transfers_collect(struct kw_txn_scheduler *scheduler) {

@@ -258,6 +258,16 @@ bool kw_txn_replication_is_stalled(const struct kw_txn_scheduler *scheduler, con
     return false;
 }
 
+bool kw_txn_replication_is_pending(const struct kw_txn_scheduler *scheduler, const struct kw_node *node) {
+    const struct kw_txn_replication *const lists[] = {scheduler->confirming, scheduler->replications};
+    for (size_t i = 0; i < KW_ARRAY_LEN(lists); i++) {
+        for (const struct kw_txn_replication *at = lists[i]; at; at = at->next) {
+            if (at->link->node == node) return true;
+        }
+    }
+    return false;
+}
+
 /* A rejected step has written nothing, and the node may have no replica that would confirm it. */
 static void finish_rejected(struct kw_txn_transfer **list) {
     for (struct kw_txn_transfer *transfer; (transfer = *list);) {

@@ -22,6 +22,7 @@
 #include "proxy/request/watch.h"
 #include "proxy/request/watch_renewal.h"
 #include "proxy/txn/blocking_wait.h"
+#include "proxy/txn/handover.h"
 #include "proxy/txn/scheduler_internal.h"
 #include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/upstream.h"
@@ -48,9 +49,12 @@ struct kw_txn_scheduler *kw_txn_scheduler_of(struct kw_worker *worker) {
     scheduler->timer_us = scheduler->served_us = UINT64_MAX;
     TAILQ_INIT(&scheduler->queue);
     STAILQ_INIT(&scheduler->due);
+    STAILQ_INIT(&scheduler->held);
     uv_timer_init(&worker->loop, &scheduler->timer);
     scheduler->timer.data = scheduler;
-    return worker->txn = scheduler;
+    worker->txn = scheduler;
+    kw_txn_handover_update(worker);
+    return scheduler;
 }
 
 static void arm_timer(struct kw_txn_scheduler *scheduler, uint64_t wake_us) {
@@ -462,6 +466,7 @@ bool kw_txn_scheduler_is_busy(const struct kw_worker *worker) {
 
 void kw_txn_scheduler_abandon(struct kw_worker *worker) {
     if (!kw_txn_scheduler_is_busy(worker)) return;
+    kw_txn_transfers_drop_held(worker->txn);
     for (struct kw_txn_run *run = LIST_FIRST(&worker->txn->runs); run; run = LIST_NEXT(run, entry)) {
         kw_txn_queue_leave(run);
         kw_txn_abandon(run->txn);
@@ -475,6 +480,7 @@ void kw_txn_scheduler_tick(struct kw_worker *worker) {
     bool sweeps = worker->index == 0 && worker->server->meta_sync && !worker->draining && !worker->stopping;
     if (sweeps) kw_txn_recovery_sweep(kw_txn_scheduler_of(worker));
     if (!worker->txn) return;
+    kw_txn_handover_update(worker);
     kw_txn_queue_tick(worker->txn);
     check_long_scripts(worker);
     kw_txn_waits_tick(worker->txn);

@@ -84,6 +84,7 @@ struct kw_txn_run {
 struct kw_txn_transfer {
     struct kw_internal_call node_call;
     struct kw_txn_transfer *next;
+    STAILQ_ENTRY(kw_txn_transfer) held_entry;
     struct kw_txn_run *run;
     struct kw_txn_call *call; /* borrowed from the coordinator */
     char *reply;              /* owned; NULL if pending or lost */
@@ -92,7 +93,13 @@ struct kw_txn_transfer {
     const struct kw_link *link; /* borrowed until the reply */
     bool was_refused;           /* that link never connected, or the node had no room for it: the step has not run */
     bool met_outage;            /* the node serves no keys, and has rejected the step */
-    enum { KW_TRANSFER_WATCHING, KW_TRANSFER_SENT, KW_TRANSFER_REPLICATING, KW_TRANSFER_VALIDATING } state;
+    enum {
+        KW_TRANSFER_WATCHING,
+        KW_TRANSFER_HELD,
+        KW_TRANSFER_SENT,
+        KW_TRANSFER_REPLICATING,
+        KW_TRANSFER_VALIDATING
+    } state;
     unsigned pings;    /* the replies that it still needs while it is watching */
     bool unchanged;    /* the outcome of a validation */
     bool loads_script; /* this is a retry after NOSCRIPT */
@@ -123,6 +130,11 @@ struct kw_txn_scheduler {
     uint64_t stalled_shards; /* those that have stalled a run, and are still unresponsive */
     bool queue_due;          /* one of them may be able to start */
 
+    /* handover.c */
+    STAILQ_HEAD(, kw_txn_transfer) held; /* oldest first */
+    unsigned leaving_index;              /* of the node that a planned failover is replacing, or 0 */
+    uint64_t handover_until_us;          /* when steps stop waiting for that failover, or 0 */
+
     /* group_commit.c */
     struct kw_txn_batch pipelined; /* one client's transactions, which a pass has just started */
 
@@ -144,6 +156,8 @@ struct kw_txn_scheduler *kw_txn_scheduler_of(struct kw_worker *worker);
 void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call);
 /* Reports all outcomes to their coordinators. */
 void kw_txn_transfers_collect(struct kw_txn_scheduler *scheduler);
+/* Reports the held steps as not sent. */
+void kw_txn_transfers_drop_held(struct kw_txn_scheduler *scheduler);
 /* Queues the transfer's outcome for kw_txn_transfers_collect(). */
 void kw_txn_transfer_complete(struct kw_txn_transfer *transfer);
 /* Records the time of a step that was sent at `sent_us` and has just replied. */
@@ -158,6 +172,15 @@ void kw_txn_replication_flush(struct kw_txn_scheduler *scheduler);
 
 /* Returns true if a step has waited for the node's replicas for KW_UNRESPONSIVE_US. */
 bool kw_txn_replication_is_stalled(const struct kw_txn_scheduler *scheduler, const struct kw_node *node);
+/* Returns true if any step is waiting for them. */
+bool kw_txn_replication_is_pending(const struct kw_txn_scheduler *scheduler, const struct kw_node *node);
+
+/* handover.c: returns true during a planned failover of any shard. */
+bool kw_txn_handover_is_active(const struct kw_txn_scheduler *scheduler);
+/* Returns true, and keeps the unsent step, if it must wait for that failover. */
+bool kw_txn_handover_hold(struct kw_txn_transfer *transfer);
+/* Removes and returns the oldest held step, or returns NULL. */
+struct kw_txn_transfer *kw_txn_handover_take(struct kw_txn_scheduler *scheduler);
 
 /* key_queue.c: counts contention for each of the program's keys that a run on this worker is using. */
 void kw_txn_queue_note_overlaps(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program);

@@ -39,6 +39,8 @@ static unsigned replicas_of_id(const struct kw_arg *id) {
 static void recover(const struct sweep *sweep, const struct kw_arg *id, unsigned slot) {
     KW_ASSERT(slot < KW_SLOT_COUNT);
     struct kw_txn_scheduler *scheduler = sweep->scheduler;
+    /* A paused primary postpones the heartbeats of live coordinators, whose replies a recovery would lose. */
+    if (kw_txn_handover_is_active(scheduler)) return;
     struct kw_txn_time time = kw_txn_now(scheduler->worker);
     uint64_t grace_ms = GRACE_FACTOR * (time.now_us - sweep->start_us) / 1000;
     /* A long deadline is grace enough. A start in the future wraps around, and is left to kw_txn_recover(). */

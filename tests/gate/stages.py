@@ -38,6 +38,7 @@ TEST = "./dev test packaged"
 ORDINARY = "not (timing or slow or packages or optimized or releases)"
 CHAOS = "tests/chaos/test_chaos.py"
 LINK_FAULTS = "tests/chaos/test_link_faults.py"
+PLANNED = "tests/integration/failover/test_planned_failover.py"
 IMAGE = "tests/containers/test_image.py"
 # The tests of atomic migration choose their own servers, so another server would only repeat them.
 MIGRATION = "tests/integration/migration --ignore tests/integration/migration/test_atomic_migration.py"
@@ -104,6 +105,7 @@ together(
     gate("tsan", "Tests with threads under TSan", "./dev test tsan unit", "./dev test tsan -n auto --dist=load -m 'tsan and not (release_only or slow)'"),
     gate("sweep", "Every command across slots on Redis 8.8", f"{TEST} redis-8.8 sweep", strict=True),
 )
+together(gate("planned-failovers", "100 planned failovers under an application", f"{TEST} {PLANNED} -s -m slow", strict=True))
 together(gate("timing", "Upper bounds on elapsed time", f"{TEST} --ignore {CHAOS} -n 2 -m 'timing and not (slow or packages or releases)'"))
 
 # ---- The deployment tests, which run when their own files change.
@@ -135,7 +137,7 @@ deployment("tidy", "clang-tidy on all sources", [".clang-tidy"], "./dev lint", s
 
 # ---- The rotation, which blocks nothing.
 
-rotation("large", "Data of real size, and other slow tests", f"{TEST} --ignore {CHAOS} --ignore tests/build -m 'slow and not packages'", parts=3)
+rotation("large", "Data of real size, and other slow tests", f"{TEST} --ignore {CHAOS} --ignore {PLANNED} --ignore tests/build -m 'slow and not packages'", parts=3)
 rotation("releases", "The sweep and a failover on every release", f"{TEST} -n 2 -m releases")
 rotation("events", "Ordinary events, next to Redis Cluster", "./dev bench events")
 rotation("busy-host", "The core tests next to 20 busy processes", f"KEYWAY_TEST_BUSY=20 {TEST} core", f"{TEST} {CHAOS} -k test_overload")

@@ -1,0 +1,70 @@
+/*
+ * Takes transactions through a planned failover.
+ *
+ * A paused primary requests no acknowledgments from its replicas, and its demotion closes the links that wait for them.
+ * A step on such a link would have run, but its reply would be lost. So once a node is announced as leaving, the steps
+ * that need its replicas are held here. The leader pauses the node only after every proxy has reported that its earlier
+ * steps are confirmed. To a coordinator, a held step is merely slow.
+ *
+ * A leader can fail without ending its failover. The hold therefore expires, like the pause on the node.
+ */
+#include "proxy/txn/handover.h"
+
+#include "cluster/failover/step_planner.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/durable.h"
+#include "proxy/txn/scheduler_internal.h"
+#include "proxy/upstream/upstream.h"
+
+bool kw_txn_handover_is_active(const struct kw_txn_scheduler *scheduler) {
+    return kw_worker_now_us(scheduler->worker) < scheduler->handover_until_us;
+}
+
+/*
+ * A redirect or a node's view can reveal the new primary before the failover ends. Its in-sync set is not known until
+ * then, so its steps are held too.
+ */
+static bool must_wait(const struct kw_txn_transfer *transfer) {
+    const struct kw_txn_scheduler *scheduler = transfer->run->scheduler;
+    if (!transfer->call->replicate || !kw_txn_handover_is_active(scheduler)) return false;
+    const struct kw_node *leaving = kw_durable_leaving_node(scheduler->worker);
+    const struct kw_node *owner = kw_worker_owner(scheduler->worker, transfer->call->slot);
+    return leaving && owner && (owner == leaving || owner == leaving->successor || !owner->serves_slots);
+}
+
+bool kw_txn_handover_hold(struct kw_txn_transfer *transfer) {
+    KW_ASSERT(!transfer->reply);
+    if (!must_wait(transfer)) return false;
+    transfer->state = KW_TRANSFER_HELD;
+    transfer->call->needs_barrier = true; /* a recovery may run the step in the meantime */
+    STAILQ_INSERT_TAIL(&transfer->run->scheduler->held, transfer, held_entry);
+    return true;
+}
+
+struct kw_txn_transfer *kw_txn_handover_take(struct kw_txn_scheduler *scheduler) {
+    struct kw_txn_transfer *transfer = STAILQ_FIRST(&scheduler->held);
+    if (!transfer) return NULL;
+    KW_ASSERT(transfer->state == KW_TRANSFER_HELD);
+    STAILQ_REMOVE_HEAD(&scheduler->held, held_entry);
+    return transfer;
+}
+
+void kw_txn_handover_update(struct kw_worker *worker) {
+    struct kw_txn_scheduler *scheduler = worker->txn;
+    if (!scheduler) return;
+    const struct kw_node *leaving = kw_durable_leaving_node(worker);
+    unsigned index = leaving ? leaving->index : 0;
+    if (index != scheduler->leaving_index)
+        scheduler->handover_until_us = leaving ? kw_worker_now_us(worker) + KW_FAILOVER_HOLD_MS * 1000ULL : 0;
+    scheduler->leaving_index = index;
+    if (STAILQ_EMPTY(&scheduler->held)) return;
+    /* Each step is routed again, and returns here if it must still wait. */
+    for (struct kw_txn_transfer *transfer; (transfer = kw_txn_handover_take(scheduler));)
+        kw_txn_transfer_complete(transfer);
+    kw_worker_wake(worker);
+}
+
+bool kw_txn_handover_is_settled(const struct kw_worker *worker) {
+    const struct kw_node *leaving = kw_durable_leaving_node(worker);
+    return !worker->txn || !leaving || !kw_txn_replication_is_pending(worker->txn, leaving);
+}

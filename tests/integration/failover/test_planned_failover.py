@@ -1,0 +1,156 @@
+"""A planned failover gives no error and no wrong reply to cross-slot requests."""
+
+import itertools
+import select
+import threading
+import time
+
+import pytest
+
+import harness
+from application_load import ApplicationLoad
+from harness import wait_until
+from meta_harness import SECRET, MetaCluster
+
+SHARDS = 2
+DECLARED = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"
+UNDECLARED = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[1])}"
+
+
+# Each workload runs round `n` on two keys of its own, and checks every reply.
+
+
+def multi(client, a, b, n):
+    assert client.pipeline([("MULTI",), ("INCR", a), ("INCR", b), ("EXEC",)])[-1] == [n, n]
+
+
+def batch(client, a, b, n):
+    replies = client.pipeline([("MULTI",), ("INCR", a), ("INCR", b), ("EXEC",)] * 3)
+    assert replies[3::4] == [[3 * n - later] * 2 for later in (2, 1, 0)]
+
+
+def declared_script(client, a, b, n):
+    assert client("EVAL", DECLARED, 2, a, b) == [n, n]
+
+
+def undeclared_script(client, a, b, n):
+    assert client("EVAL", UNDECLARED, 1, a, b) == [n, n]
+
+
+def rename(client, a, b, n):
+    assert client.pipeline([("SET", a, n), ("RENAME", a, b), ("MGET", a, b)]) == [b"OK", b"OK", [None, b"%d" % n]]
+
+
+class PlannedFailover(harness.ProxyTest):
+    TEST_TIMEOUT = 900
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(SHARDS, 1, 15000)
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.meta = MetaCluster(3)
+        cls.addClassCleanup(cls.meta.close)
+        cls.meta.attach(cls.cluster)
+
+    @classmethod
+    def tearDownClass(cls):
+        pass
+
+    def setUp(self):
+        self.meta.wait_in_sync()
+
+    def start_proxy(self, **directives):
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, **directives})
+        self.addCleanup(proxy.stop)
+        return proxy
+
+    def fail_over(self, shard):
+        self.meta.wait_in_sync()
+        with self.meta.raw() as client:
+            self.assertEqual(client("KEYWAY", "FAILOVER", self.cluster.primary_of(shard).addr), b"OK")
+
+    def fail_over_slowly(self, shard):
+        """The old primary stalls for longer than `down-after`, usually before it has stepped down."""
+        self.meta.wait_in_sync()
+        primary = self.cluster.primary_of(shard)
+        with self.meta.raw() as client, self.cluster.replicas_of(primary)[0].client() as replica:
+            client.send(harness.encode("KEYWAY", "FAILOVER", primary.addr))
+            while replica("ROLE")[0] != b"master" and not select.select([client.sock], [], [], 0)[0]:
+                pass
+            primary.freeze()
+            time.sleep(1.5)
+            primary.thaw()
+            self.assertEqual(client.read_n(1), [b"OK"])
+
+    def run_transactions(self, fail_over, failovers):
+        """The clients never rest, so each failover meets steps in flight. One of the two proxies has `durable`."""
+        proxies = [self.start_proxy(), self.start_proxy(durable=1)]
+        clients = list(itertools.product(proxies, (multi, batch, declared_script, undeclared_script, rename)))
+        rounds, stop = [0] * len(clients), threading.Event()
+
+        def run(index, proxy, workload):
+            keys = [self.cluster.key((index + nth) % SHARDS, fail_over.__name__, index) for nth in range(2)]
+            with proxy.client() as client:
+                while not stop.is_set():
+                    workload(client, *keys, rounds[index] + 1)
+                    rounds[index] += 1
+
+        def wait_for_progress():
+            before = list(rounds)
+            wait_until(lambda: all(w.error or old < new for w, old, new in zip(workers, before, rounds)), 60, "every client to progress")
+
+        workers = [harness.Worker(run, index, *client) for index, client in enumerate(clients)]
+        try:
+            for number in range(failovers * harness.SIZE):
+                wait_for_progress()
+                fail_over(number % SHARDS)
+            wait_for_progress()
+        finally:
+            stop.set()
+            for worker in workers:
+                worker.finish()
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_every_kind_of_transaction(self):
+        self.run_transactions(self.fail_over, 6)
+
+    def test_old_primary_that_is_slow_to_step_down(self):
+        self.run_transactions(self.fail_over_slowly, 4)
+
+    def test_is_canceled_while_a_live_proxy_does_not_confirm(self):
+        """Once that proxy has stopped reporting, it no longer counts."""
+        leader, primary, stop = self.meta.leader(), self.cluster.primary_of(0), threading.Event()
+        leader.keyway("PROXY", "REGISTER", "slow", "127.0.0.1:1", "0.1.0", 1, 0)
+        self.addCleanup(leader.keyway, "PROXY", "REMOVE", "slow")
+
+        def report():
+            with self.meta.raw() as client:
+                while not stop.wait(0.1):
+                    client.ok("KEYWAY", "PROXY", "ALIVE", "slow", 0)
+
+        reporter = harness.Worker(report)
+        try:
+            with self.meta.raw() as client:
+                self.assertIn("a proxy's pending writes", repr(client("KEYWAY", "FAILOVER", primary.addr)))
+        finally:
+            stop.set()
+            reporter.finish()
+        self.assertIs(self.cluster.primary_of(0), primary)
+        self.fail_over(0)
+
+    def run_application(self, failovers):
+        load = ApplicationLoad([("127.0.0.1", self.start_proxy().port) for _ in range(2)], rate=30)
+        for number in range(failovers):
+            self.fail_over(number % SHARDS)
+            load.wait_for_progress()
+        print(failovers, "planned failovers:", load.finish())
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_application_through_a_few_failovers(self):
+        self.run_application(4)
+
+    @pytest.mark.slow
+    def test_application_through_100_failovers(self):
+        self.run_application(100)
