@@ -76,19 +76,19 @@
         path: /etc/keyway/cli.conf
         state: absent
 
-    - name: Stop keepalived to release the virtual IP
-      ansible.builtin.systemd:
-        name: keepalived
-        state: stopped
-        enabled: false
-      when: inventory_hostname in groups['keyway_proxies'] and keyway_address | length > 0
-
     - name: Stop the proxy
       ansible.builtin.systemd:
         name: keyway-proxy
         state: stopped
         enabled: false
       when: inventory_hostname in groups['keyway_proxies']
+
+    - name: Stop keepalived to release the virtual IP
+      ansible.builtin.systemd:
+        name: keepalived
+        state: stopped
+        enabled: false
+      when: inventory_hostname in groups['keyway_proxies'] and keyway_address | length > 0
 
     - name: Remove the node from the metadata service
       ansible.builtin.command: keyway-cli meta remove {{ keyway_meta_id }} --meta {{ keyway_meta_nodes }}

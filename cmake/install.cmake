@@ -60,6 +60,10 @@ if(TARGET keyway-meta)
   kw_install_service(keyway-meta meta.conf)
 endif()
 kw_install_program(keyway-cli 1)
+kw_install_relocated(keyway-cli ${KEYWAY_PACKAGE_FILES}/keyway-host.service ${unit_dir})
+foreach(service redis-server redis-server@ valkey-server valkey-server@)
+  install(FILES ${KEYWAY_PACKAGE_FILES}/keyway-node.conf DESTINATION ${unit_dir}/${service}.service.d COMPONENT keyway-module)
+endforeach()
 # Redis loads only executable modules. The directory is the same on all architectures, because redis.conf names it.
 install(TARGETS keyway-module LIBRARY DESTINATION lib/keyway COMPONENT keyway-module
   PERMISSIONS OWNER_READ OWNER_WRITE OWNER_EXECUTE GROUP_READ GROUP_EXECUTE WORLD_READ WORLD_EXECUTE)

@@ -25,8 +25,13 @@ FILES = {
         "/usr/share/keyway-meta/alerts.yml",
         "/usr/share/man/man8/keyway-meta.8.gz",
     ],
-    "keyway-module": ["/usr/lib/keyway/keyway.so"],
-    "keyway-cli": ["/usr/bin/keyway-cli", "/usr/share/bash-completion/completions/keyway-cli", "/usr/share/man/man1/keyway-cli.1.gz"],
+    "keyway-module": ["/usr/lib/keyway/keyway.so", "/lib/systemd/system/redis-server@.service.d/keyway-node.conf"],
+    "keyway-cli": [
+        "/usr/bin/keyway-cli",
+        "/lib/systemd/system/keyway-host.service",
+        "/usr/share/bash-completion/completions/keyway-cli",
+        "/usr/share/man/man1/keyway-cli.1.gz",
+    ],
 }
 
 

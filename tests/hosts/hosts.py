@@ -16,6 +16,9 @@ modified. Requires root. Power loss (the page cache survives a crash), kernel se
 be tested this way.
 """
 
+import concurrent.futures
+import contextlib
+import ctypes
 import os
 import pathlib
 import re
@@ -23,6 +26,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -40,6 +44,7 @@ TREE_PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,python3-minimal,python
 PLAYBOOK_PACKAGES = ("redis-server redis-tools keepalived openssl adduser prometheus rclone ca-certificates "
                      "libjansson4 libjemalloc2 liblua5.1-0 liblz4-1 libssl3 libuv1 libxxhash0").split()
 BOOT_S = 60
+FIRMWARE_S = 5  # longer than Keyway takes to notice that a host is lost
 
 
 def run(*args, **kw):
@@ -148,6 +153,18 @@ def on_switch(*args):
     return ["nsenter", "--net=/run/netns/" + SWITCH, "--", *CONFINED, *args]
 
 
+@contextlib.contextmanager
+def joined_to_switch():
+    """Puts this thread on the hosts' network, along with the threads and processes that it starts."""
+    setns = ctypes.CDLL(None).setns
+    with open("/proc/thread-self/ns/net") as own, open("/run/netns/" + SWITCH) as switch:
+        assert setns(switch.fileno(), 0) == 0
+        try:
+            yield
+        finally:
+            assert setns(own.fileno(), 0) == 0
+
+
 # ---- a host
 
 
@@ -214,6 +231,14 @@ class Host:
             process = subprocess.Popen([str(w) for w in args], stdin=subprocess.DEVNULL, stdout=console, stderr=console, preexec_fn=enter_group)
         (self.directory / "pid").write_text(str(process.pid))
 
+    def power_cycle(self):
+        """Boots a host that has shut down. A test host cannot do that by itself, even after `systemctl reboot`."""
+        self.cable("down")
+        time.sleep(FIRMWARE_S)
+        self.boot()
+        while not self.pid():
+            time.sleep(0.05)
+
     def inside(self, *args):
         pid = self.pid()
         if not pid:
@@ -250,6 +275,26 @@ class Host:
         if os.path.exists("/run/netns/" + self.namespace):
             ip("netns", "delete", self.namespace)
         shutil.rmtree(self.directory)
+
+
+@contextlib.contextmanager
+def powered(hosts):
+    """Boots each of these hosts again whenever it has shut down."""
+    done = threading.Event()
+
+    def watch():
+        while not done.wait(0.5):
+            for host in hosts:
+                if not host.pid():
+                    host.power_cycle()
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        watcher = pool.submit(watch)
+        try:
+            yield
+        finally:
+            done.set()
+            watcher.result()
 
 
 def control_group():

@@ -37,6 +37,10 @@ ln -s fd/1 "$root/dev/stdout"
 ln -s fd/2 "$root/dev/stderr"
 mount -t tmpfs -o mode=755,size=64m tmpfs "$root/run"
 
+# Ansible and the journal recognize a reboot by this ID.
+cat /proc/sys/kernel/random/uuid >"$root/run/boot_id"
+mount --bind "$root/run/boot_id" "$root/proc/sys/kernel/random/boot_id"
+
 cd "$root"
 mkdir -p .before
 pivot_root . .before

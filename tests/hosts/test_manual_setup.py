@@ -114,7 +114,7 @@ def test_setup_guide_creates_a_working_cluster(setup_output):
     assert primaries() == {host(number).address + ":6379" for number in (4, 2, 3)}
     assert "NOAUTH" in shell(1, "redis-cli PING").decode()
     assert "NOAUTH" in shell(4, "redis-cli -p 7379 PING").decode()
-    for number, path in ((1, "/etc/redis/keyway.conf"), (1, "/etc/keyway/meta.conf"), (1, "/root/keyway-credentials.conf"), (4, "/etc/keyway/proxy.conf")):
+    for number, path in ((1, "/etc/redis/keyway.conf"), (1, "/etc/keyway/meta.conf"), (1, "/etc/keyway/cli.conf"), (4, "/etc/keyway/proxy.conf")):
         assert shell(number, "stat -c %a " + path).strip() in (b"600", b"640"), path
 
 
@@ -132,6 +132,21 @@ def test_cluster_survives_a_host_crash_and_reboot(setup_output):
     wait_until(lambda: redis("MSET", *(arg for key in KEYS for arg in (key, "1"))) == ["OK"], 60, "every shard to accept writes")
     host(2).boot()
     host(2).wait_up()
+    wait_healthy()
+
+
+@pytest.mark.slow
+def test_clean_reboot_hands_over_the_primary(setup_output):
+    def journal():
+        return shell(3, "journalctl -u keyway-host").decode()
+
+    wait_healthy()
+    hosts.text_of(*host(3).inside("systemctl", "reboot"))
+    wait_until(lambda: not host(3).pid(), 120, "the host to shut down")
+    host(3).power_cycle()
+    host(3).wait_up()
+    wait_until(lambda: "is in service" in journal(), 60, "the host to resume")
+    assert "Promoted %s:6379" % host(6).address in journal()
     wait_healthy()
 
 

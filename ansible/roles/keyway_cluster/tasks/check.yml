@@ -7,7 +7,7 @@
   changed_when: false
   check_mode: false
   failed_when: false
-  retries: 60
+  retries: "{{ keyway_cluster_patience | default(60) }}"
   delay: 1
   until: &ready >-
     keyway_cluster_status.rc in [0, 3] and (keyway_cluster_status.stdout | from_json).operations | length == 0 and

@@ -341,7 +341,6 @@ class Redis(Service):
     # CONFIG REWRITE copies users and modules to the main file, and the server does not start if it finds one twice.
     # They therefore belong in the main file. keyway.conf lists the users as comments.
     MOVED = "# In the main file: "
-    NO_START_TIMEOUT = f"{HEADER}. systemd would kill a node that loads its data for more than 90 seconds.\n[Service]\nTimeoutStartSec=infinity\n"
     failovers = 0
 
     def settings(self, path):
@@ -427,15 +426,6 @@ class Redis(Service):
         if used > limit and int(info["maxmemory"]) != limit:
             raise Failure(f"{self.name} uses {used} bytes, so with 'maxmemory' {limit} it would reject writes or evict keys. The "
                           "configuration was not installed. Fix the inventory, or first apply that limit with CONFIG SET.")  # fmt: skip
-
-    def enable(self, dry):
-        path = pathlib.Path(f"/etc/systemd/system/{self.name}.service.d/keyway.conf")
-        missing = read(path) != self.NO_START_TIMEOUT
-        if missing and not dry:
-            path.parent.mkdir(exist_ok=True)
-            path.write_text(self.NO_START_TIMEOUT)
-            run("systemctl", "daemon-reload")
-        return super().enable(dry) or missing
 
     def is_member(self):
         """Returns True if the node has slots or knows another node. This needs no login, and works while it is stopped."""

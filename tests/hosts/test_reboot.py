@@ -1,0 +1,161 @@
+"""
+Reboots three real systemd hosts (hosts.py) with TLS and default settings, under cross-slot MULTIs, scripts and arq. Half
+of the clients start on the virtual IP, and the others on the proxies' own addresses. A client resends a request if its
+connection closes, so a request that had already run would be counted twice. The steps run in order.
+"""
+
+import collections
+import contextlib
+import json
+import shutil
+import time
+
+import pytest
+
+import harness
+import hosts
+import tls_harness
+from application_load import ApplicationLoad
+from playbooks import ADDRESS, CLIENT_PASSWORD, cli, new_hosts, play, redis, run_step, status, sudo, wait_for, wait_healthy
+from test_three_hosts import HOSTS, write_inventory
+
+pytestmark = [pytest.mark.packages, pytest.mark.slow, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1200)]
+
+CERTIFICATES = hosts.STATE / "reboot-certificates"
+CA = str(CERTIFICATES / "ca.crt")
+
+
+def tls_redis(*args, **options):
+    return redis("--tls", "--cacert", CA, *args, **options)
+
+
+def events(group):
+    return [json.loads(line) for line in cli("events", "--json", "--type", group, "--count", "1000").splitlines()]
+
+
+def drained_hosts():
+    latest = {host.name: event["type"] for event in events("host") for host in HOSTS if host.address in event["message"]}
+    return {name for name, kind in latest.items() if kind == "host-drained"}
+
+
+def boot_id(host):
+    return sudo(host, "cat /proc/sys/kernel/random/boot_id")
+
+
+def holder_of_virtual_ip():
+    (holder,) = [host for host in HOSTS if sudo(host, "ip address show to " + ADDRESS)]
+    return holder
+
+
+def wait_in_service():
+    wait_healthy()
+    wait_for(lambda: len(status().get("proxies", [])) == 3 and not drained_hosts(), "every host to be in service")
+    wait_for(lambda: tls_redis("PING") == "PONG", "the virtual IP")
+
+
+def shut_down(verb, *targets):
+    """Returns the seconds until all of them are off."""
+    began = time.monotonic()
+    for host in targets:
+        hosts.text_of(*host.inside("systemctl", "--no-block", verb))
+    harness.wait_until(lambda: not any(host.pid() for host in targets), 180, "the hosts to shut down")
+    return time.monotonic() - began
+
+
+def reboot(host):
+    print("        %s shut down in %.1f s" % (host.name, shut_down("reboot", host)))
+    host.power_cycle()
+    host.wait_up()
+
+
+@contextlib.contextmanager
+def application():
+    """Also checks that every failover was a planned one."""
+    earlier = len(events("failover"))
+    with hosts.joined_to_switch():
+        routes = ([(ADDRESS, 7379)], [(host.address, 7379) for host in HOSTS])
+        loads = [ApplicationLoad(addresses, CLIENT_PASSWORD, (CA, None, None), resend=True, workloads=workloads)
+                 for addresses, workloads in zip(routes, (("multi", "script", "arq"), ("multi", "script")))]  # fmt: skip
+        yield
+        counts = collections.Counter()
+        for load in loads:
+            load.wait_for_progress()
+            counts.update(load.finish())
+    started = [event["message"] for event in events("failover")[earlier:] if event["type"] == "failover-started"]
+    print("        %s, failovers: %d" % (dict(counts), len(started)))
+    assert counts["resent"] and all("planned" in message for message in started), started
+
+
+def install():
+    play("site.yml")
+    wait_in_service()
+    assert HOSTS[0].unit_property("redis-server@shard1", "TimeoutStartUSec") == "infinity"
+
+
+def systemctl_reboot():
+    with application():
+        for host in HOSTS:
+            reboot(host)
+            wait_in_service()
+
+
+def playbook():
+    def is_newer(host, package):
+        return "+newer" in sudo(host, "dpkg-query -W " + package)
+
+    packages = [path for name in ("keepalived", "keyway-cli") for path in hosts.PACKAGES.glob(name + "_*.deb")]
+    hosts.offer_packages(hosts.repackage(packages, "newer", "{}+newer").iterdir())
+    before = [boot_id(host) for host in HOSTS]
+    play("reboot.yml", "--check", "--limit", "h1")
+    assert boot_id(HOSTS[0]) == before[0] and not drained_hosts()
+    with hosts.powered(HOSTS), application():
+        play("reboot.yml")
+        wait_in_service()
+    for host in HOSTS:
+        assert boot_id(host) not in before and is_newer(host, "keepalived") and not is_newer(host, "keyway-cli")
+
+
+def operators_drain():
+    host = holder_of_virtual_ip()
+    other = next(other for other in HOSTS if other is not host)
+    with application():
+        assert "You can shut it down" in sudo(host, "keyway-cli host drain")
+        reboot(host)
+        wait_for(lambda: "drained" in tls_redis("KEYWAY", "DRAIN", "STATUS", host=host.address), "the proxy to drain again")
+        assert drained_hosts() == {host.name}
+        play("reboot.yml", "--limit", other.name, error="would lose its quorum")
+        sudo(other, "keyway-cli host resume " + host.address)
+        wait_in_service()
+
+
+def all_hosts_at_once():
+    keys = ["kept:%d" % number for number in range(30)]
+    assert tls_redis("MSET", *(arg for key in keys for arg in (key, key))) == "OK"
+    seconds = shut_down("poweroff", *HOSTS)
+    print("        all hosts shut down in %.1f s" % seconds)
+    assert seconds < 45, "a host has waited for its drain to time out"
+    for host in HOSTS:  # The first must finish its boot without a metadata leader.
+        host.power_cycle()
+        host.wait_up()
+    wait_in_service()
+    assert tls_redis("MGET", *keys).split() == keys
+
+
+@pytest.fixture(scope="module")
+def completed_steps():
+    harness.newer_server("arq-0.26")  # The hosts' network has no route to a package registry.
+    with new_hosts(len(HOSTS), by_mitogen=["site.yml"]):
+        authority = tls_harness.Authority()
+        CERTIFICATES.mkdir(exist_ok=True)
+        shutil.copy(authority.cert, CA)
+        for host in HOSTS:
+            certificate = authority.issue(host.name, "IP:%s,IP:%s" % (host.address, ADDRESS))
+            shutil.copy(certificate.cert, CERTIFICATES / (host.name + ".crt"))
+            shutil.copy(certificate.key, CERTIFICATES / (host.name + ".key"))
+        write_inventory(keyway_address=ADDRESS, keyway_tls=str(CERTIFICATES), keyway_packages=str(hosts.KEYWAY_PACKAGES))
+        yield []
+
+
+@pytest.mark.parametrize("step", [install, systemctl_reboot, playbook, operators_drain, all_hosts_at_once])
+def test_reboot(step, completed_steps):
+    run_step(step, completed_steps)
