@@ -186,9 +186,13 @@ static void fail_over(struct kw_cli_context *cli, const redisReply *failover) {
     if (nodes != NULL) (void)kw_cli_cluster_wait_in_sync(cli->meta, id);
 }
 
-/* Returns false after reporting an error. */
+/*
+ * Each failover needs a fresh plan. During the previous one, the successor's host may have begun to shut down, and it
+ * would stop in the middle of the promotion. Returns false after reporting an error.
+ */
 static bool follow_plan(struct kw_cli_context *cli, const char *host) {
     char reported[KW_CLI_TEXT_SIZE] = "";
+    size_t attempts = 0; /* the shards take turns, so one that keeps failing does not hold up the others */
     for (uint64_t deadline_ms = kw_clock_ms() + request.timeout_s * 1000ULL;; kw_process_pause_ms(POLL_MS)) {
         redisReply *plan = read_plan(cli, host);
         if (plan == NULL) return false;
@@ -198,8 +202,10 @@ static bool follow_plan(struct kw_cli_context *cli, const char *host) {
         bool expired = kw_clock_ms() >= deadline_ms;
         if (!done && wait[0] != '\0' && strcmp(wait, reported) != 0)
             kw_report_progress("Waiting for %s.", kw_cli_text(reported, "%s", wait));
-        KW_REDIS_FOREACH (failover, failovers) {
-            if (kw_clock_ms() < deadline_ms) fail_over(cli, failover);
+        if (cli->dry_run) {
+            KW_REDIS_FOREACH (failover, failovers) fail_over(cli, failover);
+        } else if (!expired && kw_redis_len(failovers) > 0) {
+            fail_over(cli, kw_redis_at(failovers, attempts++ % kw_redis_len(failovers)));
         }
         freeReplyObject(plan);
         if (done) return true;

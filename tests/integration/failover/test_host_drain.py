@@ -104,6 +104,20 @@ class HostDrain(CliTest):
             self.assertSuccess(self.cli("host", "resume", host, "--boot"))
         self.assertEqual(self.drained(), {})
 
+    @pytest.mark.timing
+    def test_host_that_shuts_down_during_a_drain_gets_no_primary(self):
+        self.assertSuccess(self.cli("host", "drain", HOSTS[0], "--shutdown"))
+        crowded = max(HOSTS, key=self.primary_hosts().count)
+        self.meta.wait_leader().keyway("HOST", "DRAIN", crowded, "SHUTDOWN")
+        self.meta.wait_leader().keyway("HOST", "RESUME", HOSTS[0])
+        drain = harness.Worker(self.cli, "host", "drain", crowded, "--shutdown")
+        wait_until(lambda: self.primary_hosts().count(crowded) == 1, 30, "the first of two failovers")
+        leader = self.meta.wait_leader()
+        for host in HOSTS:
+            leader.keyway("HOST", "DRAIN", host, "SHUTDOWN")
+        drain.finish()
+        self.assertIn(crowded, self.primary_hosts())
+
     def test_reboot_keeps_an_operators_drain_of_host_and_proxy(self):
         def state():
             with proxy.client() as client:
