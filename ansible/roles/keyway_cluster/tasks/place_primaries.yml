@@ -1,5 +1,5 @@
 # Failovers and restarts can leave all primaries on a few hosts. This moves each one back to its intended node, if that
-# node comes from keyway_redis_shards and is a reachable replica.
+# node comes from keyway_redis_shards and is a reachable replica on a host that is not drained.
 - name: Move the primaries back to their hosts
   when: keyway_place_primaries | bool and keyway_redis_nodes | selectattr('name') | list | length > 0 and not ansible_check_mode
   block:
@@ -18,4 +18,7 @@
            | selectattr('reachable', 'eq', 1) | map(attribute='address') | list
            | intersect(keyway_redis_layout.values() | map('first') | list)
            | intersect(keyway_redis_nodes | selectattr('name') | map(attribute='address') | list) }}
+      when: >-
+        item.rpartition(':')[0] not in
+        (keyway_cluster_roles.stdout | from_json).hosts | selectattr('state', 'eq', 'maintenance') | map(attribute='host') | list
       changed_when: true
