@@ -106,15 +106,21 @@ class HostDrain(CliTest):
 
     @pytest.mark.timing
     def test_host_that_shuts_down_during_a_drain_gets_no_primary(self):
+        def is_failing_over():
+            leader.keyway("PROXY", "REGISTER", "slow", "127.0.0.9:1", "0", 1, 0)  # The failover waits for this proxy.
+            return leader.keyway("OPS")
+
         self.assertSuccess(self.cli("host", "drain", HOSTS[0], "--shutdown"))
         crowded = max(HOSTS, key=self.primary_hosts().count)
         self.meta.wait_leader().keyway("HOST", "DRAIN", crowded, "SHUTDOWN")
         self.meta.wait_leader().keyway("HOST", "RESUME", HOSTS[0])
-        drain = harness.Worker(self.cli, "host", "drain", crowded, "--shutdown")
-        wait_until(lambda: self.primary_hosts().count(crowded) == 1, 30, "the first of two failovers")
+        wait_until(lambda: self.meta.wait_leader().machine.host != crowded, 30, "the leadership to move")
         leader = self.meta.wait_leader()
-        for host in HOSTS:
+        drain = harness.Worker(self.cli, "host", "drain", crowded, "--shutdown")
+        wait_until(is_failing_over, 30, "the first of two failovers")
+        for host in sorted(HOSTS, key=lambda host: host == leader.machine.host):
             leader.keyway("HOST", "DRAIN", host, "SHUTDOWN")
+        leader.keyway("PROXY", "REMOVE", "slow")
         drain.finish()
         self.assertIn(crowded, self.primary_hosts())
 
