@@ -20,6 +20,7 @@ import harness
 
 NEW_USER, NEW_NET = 0x10000000, 0x40000000  # linux/sched.h
 RULE = "priority 10"  # takes precedence over all routing tables except the local one
+HOST_RULE = "priority 11"  # with the same priority, the kernel would take a route's rule for that of its whole host
 
 
 class NetworkUnavailable(Exception):
@@ -92,7 +93,7 @@ class Host(harness.Machine):
     def set_reachable(self, reachable):
         """Drops all packets to this host, even those of this process, or stops doing so."""
         if reachable != self.reachable:
-            _ip("rule %s %s to %s type blackhole" % ("delete" if reachable else "add", RULE, self.host))
+            _ip("rule %s %s to %s type blackhole" % ("delete" if reachable else "add", HOST_RULE, self.host))
         self.reachable = reachable
 
     def spawn(self, *args, **kw):
