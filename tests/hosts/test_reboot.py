@@ -8,6 +8,7 @@ import collections
 import contextlib
 import json
 import shutil
+import ssl
 import time
 
 import pytest
@@ -16,7 +17,7 @@ import harness
 import hosts
 import tls_harness
 from application_load import ApplicationLoad
-from playbooks import ADDRESS, CLIENT_PASSWORD, cli, new_hosts, play, redis, run_step, status, sudo, wait_for, wait_healthy
+from playbooks import ADDRESS, CLIENT_PASSWORD, SECRETS, cli, new_hosts, play, redis, run_step, status, sudo, wait_for, wait_healthy
 from test_three_hosts import HOSTS, write_inventory
 
 pytestmark = [pytest.mark.packages, pytest.mark.slow, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1200)]
@@ -128,6 +129,39 @@ def operators_drain():
         wait_in_service()
 
 
+def open_transaction():
+    """keepalived checks the proxy every second, and must leave the address there although the port is closed."""
+    host = holder_of_virtual_ip()
+    context = ssl.create_default_context(cafile=CA)
+    context.check_hostname = False
+    with hosts.joined_to_switch(), harness.Client(7379, ADDRESS, password=CLIENT_PASSWORD, tls=context) as client:
+        client.pipeline([("MULTI",), ("INCR", "open")])
+        sudo(host, "systemctl --no-block stop keyway-proxy")
+        wait_for(lambda: not hosts.text_of(*host.inside("ss", "-Hltn", "sport", "7379")), "the proxy to close its port")
+        time.sleep(2.5)
+        assert client("EXEC") == [1]
+    wait_for(lambda: tls_redis("PING") == "PONG", "the virtual IP to move")
+    sudo(host, "systemctl start keyway-proxy")
+    wait_in_service()
+
+
+def first_aof_rewrite():
+    """Redis ignores a SIGTERM during this rewrite."""
+    shard = status()["shards"][0]
+    address, port = shard["replicas"][0].split(":")
+    host = next(host for host in HOSTS if host.address == address)
+    login = ("--user", "keyway", "--cert", CERTIFICATES / "h1.crt", "--key", CERTIFICATES / "h1.key")
+
+    def replica(*args):
+        return tls_redis(*login, *args, host=address, port=port, password=SECRETS["keyway_cluster_password"])
+
+    assert tls_redis("MSET", *range(60)) == "OK"
+    assert replica("CONFIG", "SET", "appendonly", "no", "rdb-key-save-delay", 4000000 // int(replica("DBSIZE"))) == "OK"
+    assert replica("CONFIG", "SET", "appendonly", "yes") == "OK"
+    sudo(host, "systemctl restart redis-server@shard%d && grep -rq 'Writing initial AOF' /var/log/redis" % shard["shard"])
+    wait_in_service()
+
+
 def all_hosts_at_once():
     keys = ["kept:%d" % number for number in range(30)]
     assert tls_redis("MSET", *(arg for key in keys for arg in (key, key))) == "OK"
@@ -156,6 +190,6 @@ def completed_steps():
         yield []
 
 
-@pytest.mark.parametrize("step", [install, systemctl_reboot, playbook, operators_drain, all_hosts_at_once])
+@pytest.mark.parametrize("step", [install, systemctl_reboot, playbook, operators_drain, open_transaction, first_aof_rewrite, all_hosts_at_once])
 def test_reboot(step, completed_steps):
     run_step(step, completed_steps)
