@@ -32,8 +32,7 @@ static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     if (abandoned && !node->abandoned) kw_node_close_links(node, replaced);
     node->failed = failed;
     node->abandoned = abandoned;
-    node->is_replica = !from->primary;
-    node->has_peers = from->has_peers;
+    node->role = (struct kw_node_role){.is_replica = !from->primary, .has_peers = from->has_peers};
     node->leaving = from->leaving;
     node->imports = from->primary && from->has_open_slots && from->reachable && !failed;
 }

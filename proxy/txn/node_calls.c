@@ -143,7 +143,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
         return false;
     }
     /* Only a redirect has shown this node's promotion so far, so the replicas that the step must reach are unknown. */
-    if (transfer->call->replicate && node->is_replica) return false;
+    if (transfer->call->replicate && node->role.is_replica) return false;
     bool durable = transfer->call->replicate && run->replicas;
     if (durable && !kw_durable_may_send(&write, node)) {
         if (!kw_node_outage_explain(worker, node, write.slot, error) && kw_durable_must_reject(worker, &write))

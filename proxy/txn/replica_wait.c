@@ -56,7 +56,7 @@ static unsigned count_awaited(const struct kw_node *node) {
 }
 
 bool kw_txn_may_have_members(const struct kw_node *node) {
-    return count_awaited(node) > 0 || (node->has_peers && node->serves_slots);
+    return count_awaited(node) > 0 || (node->role.has_peers && node->serves_slots);
 }
 
 /* ---- Reading INFO */

@@ -74,6 +74,12 @@ struct kw_rtt {
     uint64_t next_ping_us;
 };
 
+/* A node's place in its shard, according to the topology. A redirect can show a promotion sooner. */
+struct kw_node_role {
+    bool is_replica;
+    bool has_peers; /* see kw_topo_node */
+};
+
 struct kw_node {
     struct kw_node *next;
     struct kw_worker *worker;
@@ -90,8 +96,6 @@ struct kw_node {
     struct kw_link *all; /* every link that is not closed */
     bool in_topology;
     bool serves_slots;         /* a primary that owns slots */
-    bool is_replica;           /* in the topology; a redirect can show a promotion sooner */
-    bool has_peers;            /* see kw_topo_node */
     bool imports;              /* a reachable primary with slots that are migrating key by key */
     uint64_t redirected_us;    /* when a redirect or an import last pointed to it; 0: not since it owned slots */
     struct kw_node *successor; /* borrowed; the replica that took over from this primary; NULL: none */
@@ -102,6 +106,7 @@ struct kw_node {
     bool abandoned;    /* its replies are no longer awaited either */
     bool leaving;      /* a planned failover is replacing it; see topology.h */
     bool replicas_lag; /* the last WAIT of a transaction has timed out; see txn/replica_wait.c */
+    struct kw_node_role role;
     struct kw_node_busy busy;
     struct kw_node_outage outage;
     struct kw_node_functions functions;
