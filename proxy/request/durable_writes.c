@@ -65,7 +65,9 @@ bool kw_durable_may_send(const struct kw_request *req, const struct kw_node *nod
 static bool has_pending_write(const struct kw_link *link) {
     const struct kw_confirm *confirm = &link->confirm;
     if (confirm->unconfirmed || confirm->due_us || confirm->sent_us) return true;
-    return link->head && link->head->flags & KW_REQF_DURABLE && !kw_request_is_blocking(link->head);
+    const struct kw_request *req = link->head;
+    while (req && req->flags & KW_REQF_INTERNAL) req = req->link_next; /* such as the query before a watched EXEC */
+    return req && req->flags & KW_REQF_DURABLE && !kw_request_is_blocking(req);
 }
 
 const struct kw_node *kw_durable_leaving_node(const struct kw_worker *worker) {

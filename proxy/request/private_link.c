@@ -71,10 +71,10 @@ static int send_probe(struct kw_link *link, struct kw_request *req) {
 }
 
 static struct kw_link *link_for(struct kw_worker *worker, const struct kw_request *req) {
-    if (req->flags & KW_REQF_WATCH && kw_watch_link(req->pipeline)) return kw_watch_link(req->pipeline);
-    struct kw_node *node = kw_route_node(worker, req);
+    struct kw_link *watching = req->flags & KW_REQF_WATCH ? kw_watch_link(req->pipeline) : NULL;
+    struct kw_node *node = watching ? watching->node : kw_route_node(worker, req);
     if (!node || (req->flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node))) return NULL;
-    return kw_link_get_private(node, kw_request_resp(req));
+    return watching ? watching : kw_link_get_private(node, kw_request_resp(req));
 }
 
 bool kw_exclusive_fail_if_refused(struct kw_worker *worker, struct kw_request *req) {
@@ -101,7 +101,8 @@ bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
     if (link && kw_request_is_blocking(req)) kw_blocking_begin(worker, req);
     if (!link) {
         req->retry_us = kw_worker_now_us(worker) + 10000;
-        return kw_exclusive_fail_if_refused(worker, req);
+        /* An EXEC has its link already, so the connection limit does not concern it. */
+        return !kw_watch_is_exec(req) && kw_exclusive_fail_if_refused(worker, req);
     }
     kw_dispatch_unpark(req);
     req->link = link;

@@ -41,6 +41,15 @@ def rename(client, a, b, n):
     assert client.pipeline([("SET", a, n), ("RENAME", a, b), ("MGET", a, b)]) == [b"OK", b"OK", [None, b"%d" % n]]
 
 
+def watched(client, a, _b, n):
+    assert client.pipeline([("WATCH", a + "missing"), ("MULTI",), ("INCR", a), ("EXEC",)])[-1] == [n]
+
+
+def watched_across_slots(client, a, b, n):
+    client.ok("WATCH", a + "missing")
+    multi(client, a, b, n)
+
+
 class PlannedFailover(harness.ProxyTest):
     TEST_TIMEOUT = 900
 
@@ -82,14 +91,14 @@ class PlannedFailover(harness.ProxyTest):
             primary.thaw()
             self.assertEqual(client.read_n(1), [b"OK"])
 
-    def run_transactions(self, fail_over, failovers):
+    def run_transactions(self, fail_over, failovers, workloads=(multi, batch, declared_script, undeclared_script, rename)):
         """The clients never rest, so each failover meets steps in flight. One of the two proxies has `durable`."""
         proxies = [self.start_proxy(), self.start_proxy(durable=1)]
-        clients = list(itertools.product(proxies, (multi, batch, declared_script, undeclared_script, rename)))
+        clients = list(itertools.product(proxies, workloads))
         rounds, stop = [0] * len(clients), threading.Event()
 
         def run(index, proxy, workload):
-            keys = [self.cluster.key((index + nth) % SHARDS, fail_over.__name__, index) for nth in range(2)]
+            keys = [self.cluster.key((index + nth) % SHARDS, self._testMethodName, index) for nth in range(2)]
             with proxy.client() as client:
                 while not stop.is_set():
                     workload(client, *keys, rounds[index] + 1)
@@ -114,6 +123,15 @@ class PlannedFailover(harness.ProxyTest):
     @pytest.mark.long
     def test_every_kind_of_transaction(self):
         self.run_transactions(self.fail_over, 6)
+
+    def test_transactions_after_watch(self):
+        self.run_transactions(self.fail_over, 6, [watched] * 6 + [watched_across_slots])
+
+    def test_exec_after_watch_needs_replicas_like_any_durable_write(self):
+        with self.start_proxy(durable=2).client() as client:
+            replies = client.pipeline([("WATCH", "k"), ("MULTI",), ("INCR", "k"), ("EXEC",), ("GET", "k")])
+        self.assertIn("NOREPLICAS", repr(replies[3]))
+        self.assertIsNone(replies[4])
 
     def test_old_primary_that_is_slow_to_step_down(self):
         self.run_transactions(self.fail_over_slowly, 4)
