@@ -216,7 +216,7 @@ bool kw_monitor_run(struct kw_call *call) {
     struct kw_str line = {0};
     kw_monitor_format_line(call->session, call->cmd, call->argv, call->frame->parse, call->frame->bigs, &line);
     bool taken = kw_command_continue(call);
-    if (taken && !call->is_queued) show_line(call->session, &line);
+    if (taken && !call->is_queued && !call->session->is_replaying) show_line(call->session, &line);
     kw_str_deinit(&line);
     return taken;
 }

@@ -190,7 +190,9 @@ static bool run_as_before(struct kw_session *session, const struct sent *sent) {
     pipeline->reply_skip = false;
     pipeline->caches = req->flags & KW_REQF_CACHED;
     if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
+    session->is_replaying = true;
     bool taken = run_frames(session, sent);
+    session->is_replaying = false;
     if (taken && now.cold && now.cold->pipeline.capture && pipeline->queue_head)
         pipeline->queue_head->flags |= KW_REQF_NAMES; /* buffers the entire reply */
     kw_session_select(session, now.pipeline.database);

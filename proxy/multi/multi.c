@@ -381,6 +381,13 @@ static bool has_failed_watch(const struct kw_session *session) {
            (kw_transaction_is_fenced(session) && kw_transaction_is_cross_slot(session));
 }
 
+static void report_queued(struct kw_session *session) {
+    const struct kw_transaction *txn = session->transaction;
+    for (unsigned i = 0; i < txn->count; i++) /* their own times are not known */
+        kw_stats_command(&session->worker->stats, kw_command_by_id(txn->commands[i]), 0, false);
+    kw_monitor_show_queued(session, &txn->frames);
+}
+
 static void run_queued(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_str reply = {0};
@@ -396,9 +403,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
         kw_str_resp_array(&reply, 0);
     } else {
         if (session->permissions_changed) recheck_permissions(session);
-        for (unsigned i = 0; i < txn->count; i++) /* their own times are not known */
-            kw_stats_command(&session->worker->stats, kw_command_by_id(txn->commands[i]), 0, false);
-        kw_monitor_show_queued(session, &txn->frames);
+        if (!session->is_replaying) report_queued(session);
         if (kw_transaction_is_cross_slot(session) && !kw_transaction_is_fenced(session)) {
             if (txn->has_script_source) {
                 kw_scripts_register_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);

@@ -68,6 +68,7 @@ struct kw_session {
     bool ever_authenticated : 1;  /* stays set after RESET; until then, backpressure.c allows only small buffers */
     bool checked : 1;             /* its user has restrictions or quotas; see acl/access.h */
     bool permissions_changed : 1; /* since MULTI */
+    bool is_replaying : 1;        /* monitors have seen the current command already */
     bool paused : 1;              /* not reading */
     bool wait_unpause : 1;        /* the next command waits for CLIENT PAUSE to end */
     bool wait_script : 1;         /* the next command waits for a script body */

@@ -112,6 +112,17 @@ class Renewal(MovesTest):
         self.fail_over(0)
         self.assertEqual([c.pipeline(multi(("INCR", lost)))[-1] for c in (touched, existing)], [None, [1]])
 
+    def test_monitor_shows_a_renewed_transaction_once(self):
+        key, other, _ = self.tagged()
+        monitor, c = self.connect(0), self.connect(0)
+        c.ok("WATCH", key)
+        self.fail_over(0)
+        monitor.ok("MONITOR")
+        self.assertEqual(c.pipeline(multi(("INCR", key), ("INCR", other)))[-1], [1, 1])
+        c.ok("ECHO", "end")
+        names = iter(lambda: monitor.read().split(b'"')[1].upper(), b"ECHO")
+        self.assertEqual(list(names), [b"MULTI", b"INCR", b"INCR", b"EXEC"])
+
     def test_failover_after_exec_was_sent(self):
         self.healthy()
         key, other, _ = self.tagged()
