@@ -80,7 +80,22 @@ void kw_rule_change_role(kw_lease_rule *rule, bool replica, uint64_t now_ms) {
     }
 }
 
+/*
+ * A primary gets its successor's order, and stalls while it saves it. If it were fenced before it has read the claim
+ * behind that order, it would drop its slots and never follow the successor. The writes that a planned failover has
+ * paused would end in doubt. So the wait starts over once, as if the order had arrived after the stall. The members'
+ * promises still limit the lease.
+ */
+static void defer_step_down(kw_lease_rule *rule, uint64_t now_ms) {
+    bool was_waiting = is_replaced(rule) && rule->ran_ms < rule->step_down_ms;
+    bool has_missed_wait = was_waiting && now_ms - rule->ran_ms >= STEP_DOWN_MS;
+    if (!has_missed_wait || rule->member_count == 0 || rule->deferred_term == rule->order.term) return;
+    rule->deferred_term = rule->order.term;
+    rule->step_down_ms = now_ms + STEP_DOWN_MS;
+}
+
 void kw_rule_run(kw_lease_rule *rule, uint64_t now_ms) {
+    defer_step_down(rule, now_ms);
     if (now_ms - rule->ran_ms >= STALL_MS) rule->woke_ms = now_ms;
     rule->ran_ms = now_ms;
 }

@@ -67,6 +67,7 @@ typedef struct {
     uint64_t prepared_term; /* a promotion makes this replica the primary of that term; or 0 */
     bool demoted;           /* it is the primary of its order, but the server has become a replica */
     uint64_t step_down_ms;  /* a primary whose order names another node has no lease from then on */
+    uint64_t deferred_term; /* of the last order for which a stall has moved that time */
 
     /* As a primary. On a replica, the members are those that it will have once it is promoted. */
     kw_rule_member members[KW_RULE_MEMBERS_MAX];

@@ -10,6 +10,7 @@ import pytest
 import harness
 from application_load import ApplicationLoad
 from harness import wait_until
+from held_transactions import blocked_clients, send
 from meta_harness import SECRET, MetaCluster
 
 SHARDS = 2
@@ -78,7 +79,7 @@ class PlannedFailover(harness.ProxyTest):
         with self.meta.raw() as client:
             self.assertEqual(client("KEYWAY", "FAILOVER", self.cluster.primary_of(shard).addr), b"OK")
 
-    def fail_over_slowly(self, shard):
+    def fail_over_slowly(self, shard, stall_s=1.5):
         """The old primary stalls for longer than `down-after`, usually before it has stepped down."""
         self.meta.wait_in_sync()
         primary = self.cluster.primary_of(shard)
@@ -87,7 +88,7 @@ class PlannedFailover(harness.ProxyTest):
             while replica("ROLE")[0] != b"master" and not select.select([client.sock], [], [], 0)[0]:
                 pass
             primary.freeze()
-            time.sleep(1.5)
+            time.sleep(stall_s)
             primary.thaw()
             self.assertEqual(client.read_n(1), [b"OK"])
 
@@ -135,6 +136,19 @@ class PlannedFailover(harness.ProxyTest):
 
     def test_old_primary_that_is_slow_to_step_down(self):
         self.run_transactions(self.fail_over_slowly, 4)
+
+    def test_exec_that_waits_on_a_slow_old_primary(self):
+        proxy, key = self.start_proxy(**{"request-timeout": 60000}), self.cluster.key(0, "waiting")
+        for n in range(1, 13):
+            self.meta.wait_in_sync()
+            primary = self.cluster.primary_of(0)
+            with proxy.client() as client:
+                client.ok("WATCH", key + "missing")
+                primary("CLIENT", "PAUSE", 5000, "WRITE")
+                reply = send(client, [("MULTI",), ("INCR", key), ("EXEC",)])
+                wait_until(lambda primary=primary: blocked_clients(primary), what="the transaction to reach the node")
+                self.fail_over_slowly(0, stall_s=0.6)  # well within its lease
+                self.assertEqual(reply(), [n])
 
     def test_is_canceled_while_a_live_proxy_does_not_confirm(self):
         """Once that proxy has stopped reporting, it no longer counts."""

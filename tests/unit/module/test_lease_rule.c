@@ -173,6 +173,21 @@ static void test_order_starts_at_the_promotion_and_outlasts_a_demotion(void **st
     assert_lease_ends(&rule, START_MS + 600 + KW_RULE_TICK_MS);
 }
 
+static void test_stall_defers_the_step_down_once_and_within_the_lease(void **state KW_UNUSED) {
+    kw_lease_rule rule;
+    kw_rule_init(&rule, &self, &(kw_order){5, ids[0]}, true, 1, 1);
+    assert_true(kw_rule_prepare(&rule, 6, ids, 1));
+    kw_rule_change_role(&rule, false, START_MS);
+    kw_rule_run(&rule, START_MS);
+    assert_true(kw_rule_order(&rule, &(kw_order){7, ids[0]}, START_MS));
+    kw_lease_rule late = rule;
+    kw_rule_run(&late, END_MS - 1);
+    assert_lease_ends(&late, END_MS);
+    kw_rule_run(&rule, START_MS + 500);
+    kw_rule_run(&rule, START_MS + 1000);
+    assert_lease_ends(&rule, START_MS + 500 + KW_RULE_TICK_MS);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_only_a_managed_primary_waits_after_a_restart),
@@ -183,6 +198,7 @@ int main(void) {
         cmocka_unit_test(test_stall_of_primary_makes_no_member_overdue),
         cmocka_unit_test(test_promoted_node_depends_on_prepared_members),
         cmocka_unit_test(test_promise_outlasts_the_lease),
+        cmocka_unit_test(test_stall_defers_the_step_down_once_and_within_the_lease),
         cmocka_unit_test(test_revoked_replica_makes_no_promise_for_a_second),
         cmocka_unit_test(test_order_starts_at_the_promotion_and_outlasts_a_demotion),
     };
