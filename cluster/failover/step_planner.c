@@ -35,6 +35,7 @@ enum {
     CONFIRM_MS = 3000,   /* a planned failover is canceled if the proxies have unconfirmed writes for this long */
     CATCH_UP_MS = 1500,  /* or if the replica then needs this long to catch up */
     DEMOTE_MS = 4000,    /* for a slow old primary to step down, before the writes that wait on it are given up */
+    RESUME_MS = 2000,    /* for a busy primary to end its pause, while the failovers of other shards wait */
     GOSSIP_MS = 500,     /* for the last failover to propagate to all nodes */
     PAUSE_MS = 1000,     /* PAUSE is renewed after this, so that it outlasts a new TAKEOVER */
     GIVE_UP_MS = 5000,   /* before lifting a useless fence, or abandoning an unresponsive replica */
@@ -334,8 +335,9 @@ static void fence(struct kw_failover_next *next, const struct kw_failover_input 
 static void cancel(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                    const char *why) {
     bool holds = input->op->reason == KW_FAILOVER_PLANNED && !input->progress.resumed;
-    bool up = input->nodes[from].health == KW_HEALTH_UP;
-    set_action(next, holds && up ? KW_DO_RESUME : KW_DO_CANCEL, (int)from, why);
+    const struct kw_failover_node *old = &input->nodes[from];
+    bool may_respond = old->health == KW_HEALTH_UP || (old->busy && input->now_ms - old->health_ms < RESUME_MS);
+    set_action(next, holds && may_respond ? KW_DO_RESUME : KW_DO_CANCEL, (int)from, why);
 }
 
 /* Returns the latest time at which this leader or the previous one may have sent TAKEOVER to `to`. */
