@@ -2,8 +2,8 @@
  * keyway.so, the server module. This file loads it, and passes the server's events to each feature. See
  * docs/internals/module.md.
  *
- * Everything in the module runs on the server's main thread. The server's allocator aborts when memory runs out, so
- * allocations are not checked.
+ * Everything except the watchdog in txn/hang_log.c runs on the server's main thread. The server's allocator aborts when
+ * memory runs out, so allocations are not checked.
  */
 #include "base/module_version.h"
 #include "module/blocked_client_order.h"
@@ -89,6 +89,7 @@ static void on_timer(void) {
     review_safety_steps();
     kw_handover_tick(true);
     kw_lease_on_cron();
+    kw_steps_on_cron();
     kw_databases_tick();
     kw_followed_tick();
     recheck_keys(false);

@@ -211,12 +211,13 @@ static void print_list(struct kw_cli_node_pool *pool, const struct txn *list) {
     }
     kw_cli_table_output(&table, kw_cli_screen_width());
     if (parked == NULL) return;
-    (void)printf(
-        "\nA parked transaction was running each time that a node failed. Its keys stay locked until you decide.\n"
-        "Find the cause in the logs of its shards' nodes, and then run one of these commands:\n"
-        "  keyway-cli transactions retry %s   # runs it once more; the node may fail again\n"
-        "  keyway-cli transactions abort %s   # drops its remaining writes; asks first\n",
-        parked->id, parked->id);
+    (void)printf("\nA parked transaction was running each time that a node failed. Its keys stay locked.\n"
+                 "Unless it has hung a node, Keyway retries it once, when all nodes are up and its shard has had\n"
+                 "an in-sync replica for 60 seconds. If it stays parked, you must decide.\n"
+                 "Find the cause in the logs of its shards' nodes, and then run one of these commands:\n"
+                 "  keyway-cli transactions retry %s   # runs it once more; the node may fail again\n"
+                 "  keyway-cli transactions abort %s   # drops its remaining writes; asks first\n",
+                 parked->id, parked->id);
 }
 
 static int run_list(struct kw_cli_context *cli) {

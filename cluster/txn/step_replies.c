@@ -481,10 +481,11 @@ void kw_txn_reply_parked(struct kw_txn *txn) {
     struct kw_str *reply = open_reply(txn);
     if (!reply) return;
     if (txn->summary.parked) {
-        kw_str_resp_error(reply,
-                          "%s A node failed twice while it ran this transaction, so it was parked as %s, with its keys "
-                          "locked. Do not repeat it. " KW_PARKED_FIX,
-                          kw_txn_program_may_write(&txn->program) ? "INDOUBT" : "PARKED", txn->id);
+        kw_str_resp_error(
+            reply,
+            "%s A node failed twice while it ran this transaction, so it was parked as %s, with its keys "
+            "locked. Do not repeat it. Keyway may retry it once, a minute after the nodes are back. " KW_PARKED_FIX,
+            kw_txn_program_may_write(&txn->program) ? "INDOUBT" : "PARKED", txn->id);
     } else if (txn->attempt.committed && txn->hops.has_written) {
         kw_str_resp_error(reply,
                           "INDOUBT The transaction has written, and now waits for a key of the parked transaction %s. "

@@ -24,12 +24,12 @@ kw_attempt_record kw_attempt_file_load(void) {
     return saved;
 }
 
-void kw_attempt_file_save(kw_attempt_record record) {
+void kw_attempt_file_save(kw_attempt_record record, bool must_sync) {
     KW_MODULE_ASSERT(record.primary_since_ms > 0);
-    bool is_first = record.primary_since_ms != kw_attempt_file_load().primary_since_ms;
+    bool syncs = must_sync || record.primary_since_ms != kw_attempt_file_load().primary_since_ms;
     saved = record;
     int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
-    if (fd < 0 || write(fd, &saved, sizeof saved) != sizeof saved || (is_first && fsync(fd) != 0)) {
+    if (fd < 0 || write(fd, &saved, sizeof saved) != sizeof saved || (syncs && fsync(fd) != 0)) {
         rm.Log(kw_context, "warning",
                "Cannot write %s: %s. A crash could now park a harmless transaction. Check the disk.", file_name,
                strerror(errno));

@@ -4,6 +4,7 @@
  */
 #pragma once
 
+#include <stdbool.h>
 #include <stdint.h>
 
 /* The file, in the host's byte order. */
@@ -15,5 +16,5 @@ typedef struct {
 /* Returns what this process, or else an earlier one, has saved. It is all zeros if that is unknown. */
 kw_attempt_record kw_attempt_file_load(void);
 
-/* Replaces the record. Only the first one of each term is synced. A failure is logged, and deletes the file. */
-void kw_attempt_file_save(kw_attempt_record record);
+/* Replaces the record. The first one of each term is always synced. A failure is logged, and deletes the file. */
+void kw_attempt_file_save(kw_attempt_record record, bool must_sync);

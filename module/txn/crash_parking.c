@@ -6,8 +6,11 @@
  * These fields of the hash keyway:{TAG}txn:ID, in the step's slot, hold the state:
  *
  *   failures   The attempts that their node did not survive
- *   limit      Replaces MAX_FAILURES once an operator has asked for another attempt
+ *   limit      Replaces MAX_FAILURES once a retry has allowed another attempt
  *   attempt    "PROCESS TICKET" of the attempt that may be running
+ *   started    When the transaction started, on the wall clock
+ *   nodes      The largest size that the cluster has had since the first failure
+ *   retried    Exists, in each of the transaction's slots, once it has had its automatic retry
  *
  * A recorded attempt spends most of its time waiting for the replicas and the coordinator, so that is when an unrelated
  * crash tends to strike. A process therefore saves in a local file which attempt it is starting. If the node restarts,
@@ -24,6 +27,7 @@ enum {
     MAX_FAILURES = 2,
     TURN_MS = 1000,         /* for a coordinator to replicate its attempt and send the step */
     NEW_PRIMARY_MS = 30000, /* so long, a primary records repeated steps even if the clocks suggest that it need not */
+    RETRY_AFTER_MS = 60000, /* with an in-sync replica, which takes over if the automatic retry kills the node */
     MAX_LISTED_KEYS = 10,   /* per transaction and slot */
 };
 
@@ -71,13 +75,23 @@ static bool take_turn(kw_step *s, int slot) {
 }
 
 /* Never 0. A collision counts an attempt that was harmless. */
-static int64_t hash_of_id(const kw_step *s) {
-    return (int64_t)kw_text_hash(s->id) + 1;
+static int64_t hash_of_id(kw_text id) {
+    return (int64_t)kw_text_hash(id) + 1;
 }
 
+/* Returns true if this node's earlier process may already have repeated the step. */
+static bool earlier_was_successor(const kw_step *s) {
+    return (uint64_t)s->server->node->earlier.primary_since_ms > s->since_ms;
+}
+
+/*
+ * A step that panics the kernel loses an unsynced record, and would be excused after every reboot. A sync for each
+ * attempt would slow every failover down, so it is needed only once that may have happened.
+ */
 static void save_last_started(const kw_step *s, int64_t hash) {
     const kw_step_node *node = s->server->node;
-    s->server->save_attempts((kw_attempt_record){node->process, node->primary_since_ms, hash});
+    s->server->save_attempts((kw_attempt_record){node->process, node->primary_since_ms, hash},
+                             earlier_was_successor(s));
 }
 
 /* Starts this term's record unless it exists, and keeps what an earlier process has left. */
@@ -93,7 +107,7 @@ static void open_record(const kw_step *s) {
 /* Returns true if this node's earlier process is known not to have died in an attempt that it recorded for the step. */
 static bool earlier_died_elsewhere(const kw_step *s) {
     const kw_attempt_record *earlier = &s->server->node->earlier;
-    return earlier->process && earlier->last_started != hash_of_id(s);
+    return earlier->process && earlier->last_started != hash_of_id(s->id);
 }
 
 /* A coordinator changes its ticket when a recorded attempt gets no reply, so one with the same ticket did no harm. */
@@ -105,8 +119,23 @@ static bool has_failed(const kw_step *s, kw_text attempt) {
     return !(kw_text_skip(&attempt, " ") && kw_text_equals(attempt, s->ticket));
 }
 
+static long long largest_cluster_size(kw_step *s, kw_text state) {
+    long long stored = kw_step_get_count(s, state, TEXT("nodes"), 0), current = s->server->node->cluster_size;
+    return stored > current ? stored : current;
+}
+
+static void save_state(kw_step *s, kw_text state, long long failures, kw_text attempt) {
+    kw_text count = kw_arena_integer(&s->scratch, failures);
+    kw_text started = kw_arena_integer(&s->scratch, (long long)s->since_ms);
+    kw_text nodes = kw_arena_integer(&s->scratch, largest_cluster_size(s, state));
+    kw_step_set_fields(
+        s, state,
+        LIST(TEXT("failures"), count, TEXT("attempt"), attempt, TEXT("started"), started, TEXT("nodes"), nodes));
+}
+
 bool kw_step_check_attempt(kw_step *s, int slot) {
     kw_step_node *node = s->server->node;
+    atomic_store_explicit(&node->running, hash_of_id(s->id), memory_order_relaxed);
     if (!s->flags.repeated && !node_is_newer(s)) return true;
     kw_text state = state_of(s, slot, s->id), attempt = s->server->get_field(&s->scratch, state, TEXT("attempt"));
     long long failures = kw_step_get_count(s, state, TEXT("failures"), -1);
@@ -119,23 +148,21 @@ bool kw_step_check_attempt(kw_step *s, int slot) {
     }
     open_record(s);
     /* A power failure can lose the count. The coordinator's then includes the attempt on the earlier process. */
-    bool earlier_was_successor = (uint64_t)node->earlier.primary_since_ms > s->since_ms;
-    if (lacks_count && failures == MAX_FAILURES && earlier_was_successor && earlier_died_elsewhere(s)) failures--;
+    if (lacks_count && failures == MAX_FAILURES && earlier_was_successor(s) && earlier_died_elsewhere(s)) failures--;
     kw_text own = kw_arena_join(&s->scratch, LIST(kw_arena_integer(&s->scratch, node->process), TEXT(" "), s->ticket));
     if (s->flags.recorded && kw_text_equals(attempt, own)) {
         node->turn.ticket[0] = '\0';
-        save_last_started(s, hash_of_id(s));
+        save_last_started(s, hash_of_id(s->id));
         kw_step_set_fields(s, state, LIST(TEXT("attempt"), {0}, TEXT("failures"), {0}, TEXT("limit"), {0}));
         return !s->error.length;
     }
     failures += has_failed(s, attempt);
-    kw_text count = kw_arena_integer(&s->scratch, failures);
     if (failures >= kw_step_get_count(s, state, TEXT("limit"), MAX_FAILURES)) {
-        kw_step_set_fields(s, state, LIST(TEXT("failures"), count, TEXT("attempt"), TEXT("")));
+        save_state(s, state, failures, TEXT(""));
         return kw_step_check(s, false, "PARKED");
     }
     if (!kw_step_check(s, take_turn(s, slot), "QUEUED")) return false;
-    kw_step_set_fields(s, state, LIST(TEXT("failures"), count, TEXT("attempt"), own));
+    save_state(s, state, failures, own);
     kw_step_status(s, "RECORDED");
     kw_buffer_header(&s->reply, ':', failures);
     return false;
@@ -194,6 +221,48 @@ void kw_slot_retry(kw_step *s, int slot) {
     if (failures >= MAX_FAILURES)
         kw_step_set_fields(s, state, LIST(TEXT("limit"), kw_arena_integer(&s->scratch, failures + 1)));
     kw_slot_unpark(s, slot);
+}
+
+/* ---- The automatic retry */
+
+/*
+ * A step that hangs blocks its shard for 'busy-timeout', and its node until an operator kills it. Only that node knows,
+ * and it may still be hanging, have lost its disk or have been removed. The cluster does not list a failed primary
+ * under its shard. So every node must show a log that is older than the transaction, and does not have it.
+ */
+static bool has_never_hung(kw_step *s, kw_text state, kw_text id) {
+    uint64_t started_ms;
+    if (!kw_text_to_number(s->server->get_field(&s->scratch, state, TEXT("started")), INT64_MAX, &started_ms))
+        return false;
+    const kw_hang_log *logs;
+    size_t count = s->server->collect_hangs(&logs);
+    int64_t hash = hash_of_id(id);
+    for (size_t i = 0; i < count; i++) {
+        if ((uint64_t)logs[i].since_ms > started_ms) return false;
+        for (size_t entry = 0; entry < KW_HANG_LOG_ENTRIES; entry++)
+            if (logs[i].hung[entry] == hash) return false;
+    }
+    return (long long)count >= largest_cluster_size(s, state);
+}
+
+bool kw_step_is_retry_due(kw_step *s, int slot, kw_text id) {
+    if (s->server->node->replicated_ms < RETRY_AFTER_MS) return false;
+    kw_text state = state_of(s, slot, id);
+    if (kw_step_get_count(s, state, TEXT("failures"), 0) != MAX_FAILURES) return false;
+    /* A slow coordinator can park the transaction again before the allowed attempt has run. */
+    bool is_allowed = kw_step_get_count(s, state, TEXT("limit"), 0) > MAX_FAILURES;
+    bool is_used_up = !is_allowed && kw_step_get_count(s, state, TEXT("retried"), 0);
+    return !is_used_up && has_never_hung(s, state, id);
+}
+
+/* The attempt runs only once its record is replicated, and so are these earlier writes to its slot. */
+void kw_slot_retry_once(kw_step *s, int slot) {
+    if (!kw_step_is_parked(s, slot, s->id)) return;
+    kw_text state = state_of(s, slot, s->id);
+    bool has_failed_here = kw_step_get_count(s, state, TEXT("failures"), 0) >= MAX_FAILURES;
+    if (has_failed_here && !kw_step_is_retry_due(s, slot, s->id)) return;
+    kw_step_set_fields(s, state, LIST(TEXT("retried"), TEXT("1")));
+    kw_slot_retry(s, slot);
 }
 
 /* ---- Listing */

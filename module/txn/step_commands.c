@@ -13,11 +13,13 @@
 #include <string.h>
 
 #include "module/lease/fence.h"
+#include "module/lease/lease.h"
 #include "module/lib/assert.h"
 #include "module/lib/resp.h"
 #include "module/lib/slots.h"
 #include "module/server/arguments.h"
 #include "module/server/calls.h"
+#include "module/server/clock.h"
 #include "module/server/script_access.h"
 #include "module/server/stable_slots.h"
 #include "module/txn/key_locks.h"
@@ -48,6 +50,7 @@ static struct {
     rm_reply *last_reply; /* owned; the server can pass it on without parsing it */
 } current;
 
+static uint64_t unreplicated_us; /* when the node last lacked an in-sync replica, or started a term */
 static kw_step_node node;
 static kw_step_server server;
 
@@ -337,12 +340,32 @@ static kw_step_server server = {
     .count_rejection = kw_rejection_count,
     .load_attempts = kw_attempt_file_load,
     .save_attempts = kw_attempt_file_save,
+    .collect_hangs = kw_hang_log_collect,
     .reply = reply_with,
     .reply_string = reply_string,
 };
 
 void kw_steps_on_new_term(void) {
     node.primary_since_ms = rm.Milliseconds();
+    node.replicated_ms = 0;
+    unreplicated_us = kw_server_clock_us();
+    kw_hang_log_forget();
+}
+
+static bool has_in_sync_replica(void) {
+    if (!kw_lease->enabled || kw_lease->replica) return false;
+    for (unsigned i = 0; i < kw_lease->member_count; i++)
+        if (kw_lease->members[i].confirmed) return true;
+    return false;
+}
+
+void kw_steps_on_cron(void) {
+    uint64_t now_us = kw_server_clock_us();
+    if (!has_in_sync_replica()) unreplicated_us = now_us;
+    node.replicated_ms = (long long)((now_us - unreplicated_us) / 1000);
+    if (!kw_lease->enabled || !rm.GetClusterSize) return;
+    node.cluster_size = (long long)rm.GetClusterSize();
+    kw_hang_log_start();
 }
 
 static void end_command(void) {
@@ -371,6 +394,7 @@ void kw_step_commands_init(const kw_step_features *features) {
     server.features = *features;
     rm.GetRandomBytes((unsigned char *)&node.process, sizeof node.process);
     node.process &= INT64_MAX;
+    kw_hang_log_init(&node.running);
     kw_steps_on_new_term();
 }
 

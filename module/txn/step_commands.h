@@ -10,6 +10,8 @@ extern bool kw_script_is_hop;
 void kw_step_commands_init(const kw_step_features *features);
 /* Call it when the role changes, and when data is loaded. */
 void kw_steps_on_new_term(void);
+/* Call it from the server's periodic timer. */
+void kw_steps_on_cron(void);
 rm_command_fn kw_step_command; /* KW.STEP, KW.STEP_RO and KW.HOP */
 rm_command_fn kw_call_command; /* KW.CALL and KW.CALL_RO */
 /* For the filter. Returns true if the command is a call of the hop's script, which it may have rewritten. */

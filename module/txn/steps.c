@@ -431,7 +431,10 @@ static void step_resolve(kw_step *s) {
     if (s->flags.wants_program) reply_with_program(s);
 }
 
-/* Samples the locks of the request's slots, and returns the ID and a slot of each holder that is not parked. */
+/*
+ * Samples the locks of the request's slots, and returns the ID and a slot of each holder. A parked one is listed only
+ * if its automatic retry is due, with KW_SLOTS added to the slot.
+ */
 static void step_sample(kw_step *s) {
     kw_table holders = {0};
     for (size_t i = 0; i < s->slot_count && kw_step_check_request(s, true); i++) {
@@ -440,10 +443,12 @@ static void step_sample(kw_step *s) {
         kw_list locks = kw_reply_strings(&s->scratch, s->server->call(&s->scratch, argv, KW_CALL_READ));
         for (size_t at = 1; at < locks.count && holders.count < MAX_SAMPLES; at += 2) {
             kw_text owner = kw_lock_parse(locks.items[at]).owner;
-            if (kw_table_get(&holders, owner) || kw_step_is_parked(s, s->slots[i], owner)) continue;
+            if (kw_table_get(&holders, owner)) continue;
+            bool is_parked = kw_step_is_parked(s, s->slots[i], owner);
+            if (is_parked && !kw_step_is_retry_due(s, s->slots[i], owner)) continue;
             (void)kw_table_put(&holders, &s->arena, owner, sizeof owner);
             kw_buffer_bulk(&s->reply, owner);
-            kw_buffer_header(&s->reply, ':', s->slots[i]);
+            kw_buffer_header(&s->reply, ':', s->slots[i] + (is_parked ? KW_SLOTS : 0));
         }
     }
 }
@@ -585,6 +590,7 @@ static void step_apply(kw_step *s) {
 
 void kw_step_free(kw_step *s) {
     kw_arena arena = s->arena; /* which holds the step */
+    atomic_store_explicit(&s->server->node->running, 0, memory_order_relaxed);
     kw_arena_clear(&s->scratch);
     kw_arena_clear(&arena);
 }
@@ -638,6 +644,7 @@ kw_step *kw_step_start(const kw_step_server *server, kw_text request, kw_text se
         {"park", .run_in_slot = kw_slot_park},
         {"unpark", .run_in_slot = kw_slot_unpark},
         {"retry", .run_in_slot = kw_slot_retry},
+        {"retry-once", .run_in_slot = kw_slot_retry_once},
         {"list", .run_in_slot = kw_slot_list},
     };
     kw_arena arena = {0};

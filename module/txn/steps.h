@@ -10,10 +10,13 @@
  */
 #pragma once
 
+#include <stdatomic.h>
+
 #include "module/lib/arena.h"
 #include "module/lib/slots.h"
 #include "module/server/catalog.h"
 #include "module/txn/attempt_file.h"
+#include "module/txn/hang_log.h"
 
 enum {
     KW_CALL_CLIENT = 1 << 0, /* applies the caller's permissions, and the rules for the calls of a script */
@@ -24,10 +27,13 @@ enum {
 
 enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2, KW_MAX_ID_LENGTH = 80, KW_SERVED_PERIODS = 64 };
 
-/* What a process remembers between steps. The server sets the first two fields. */
+/* What a process remembers between steps. The server sets the first four fields. */
 typedef struct {
     long long process;          /* a positive number that no other process of the shard has had */
     long long primary_since_ms; /* wall clock; when it last loaded its data or changed its role */
+    long long replicated_ms;    /* for how long it has had an in-sync replica in this term, without a break */
+    long long cluster_size;     /* the number of nodes that it knows, including itself and failed ones */
+    _Atomic int64_t running;    /* for the watchdog thread: a hash of the committed transaction whose step runs, or 0 */
     kw_attempt_record earlier;  /* the last record that an earlier process of this node has saved */
     struct {
         char id[KW_MAX_ID_LENGTH + 1], ticket[KW_MAX_ID_LENGTH + 1]; /* the ticket is empty if there is none */
@@ -93,7 +99,9 @@ typedef struct {
 
     /* The record outlives the process, but is not replicated. See attempt_file.h. */
     kw_attempt_record (*load_attempts)(void);
-    void (*save_attempts)(kw_attempt_record record);
+    void (*save_attempts)(kw_attempt_record record, bool must_sync);
+    /* See kw_hang_log_collect(). */
+    size_t (*collect_hangs)(const kw_hang_log **logs);
 
     /* Each function below replies once, with a well-formed reply or with a bulk string. */
     void (*reply)(kw_text reply);

@@ -184,12 +184,15 @@ bool kw_step_check_attempt(kw_step *s, int slot);
 /* Keeps the highest `known_failures` of a hop in the transaction record, which must exist, and returns it. */
 long long kw_step_share_failures(kw_step *s, kw_text hop);
 bool kw_step_is_parked(kw_step *s, int slot, kw_text id);
+/* Returns true if the transaction is parked at a step in this slot, and may now get its automatic retry. */
+bool kw_step_is_retry_due(kw_step *s, int slot, kw_text id);
 
 /* The steps with these names call the function for each slot that has locks. */
-void kw_slot_park(kw_step *s, int slot);   /* marks the transaction's locks, so that proxies leave them alone */
-void kw_slot_unpark(kw_step *s, int slot); /* undoes that */
-void kw_slot_retry(kw_step *s, int slot);  /* also allows one more attempt */
-void kw_slot_list(kw_step *s, int slot);   /* describes each holder of locks */
+void kw_slot_park(kw_step *s, int slot);       /* marks the transaction's locks, so that proxies leave them alone */
+void kw_slot_unpark(kw_step *s, int slot);     /* undoes that */
+void kw_slot_retry(kw_step *s, int slot);      /* also allows one more attempt */
+void kw_slot_retry_once(kw_step *s, int slot); /* the same, if that is due; it can safely be repeated */
+void kw_slot_list(kw_step *s, int slot);       /* describes each holder of locks */
 
 /* ---- hops.c */
 

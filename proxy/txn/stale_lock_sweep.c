@@ -1,11 +1,14 @@
 /*
  * Recovery after a proxy dies in a transaction. One worker on each proxy queries the module on every primary for slots
  * with long-held locks, samples those locks, and starts a recovery (kw_txn_recover) for each overdue holder. A node
- * that cannot be queried is skipped until the next sweep.
+ * that cannot be queried is skipped until the next sweep. The sweep also starts the automatic retry of a parked
+ * transaction, when its node reports that as due.
  */
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/log.h"
 #include "base/resp/command_writer.h"
 #include "cluster/failover/witness.h"
 #include "proxy/core/worker.h"
@@ -23,6 +26,7 @@ struct sweep {
     uint16_t slots[MAX_SAMPLED_SLOTS];
     size_t slot_count;
     uint64_t start_us;
+    char due_id[KW_TXN_ID_SIZE]; /* of a parked transaction to retry, or empty */
 };
 
 /* Returns the durability in the name that is part of a transaction's ID. */
@@ -57,6 +61,29 @@ static void recover(const struct sweep *sweep, const struct kw_arg *id, unsigned
     if (txn) kw_txn_run_wake(kw_txn_run_new(scheduler, txn, replicas));
 }
 
+static void on_retried(struct kw_internal_call *call, char *text, size_t len KW_UNUSED) {
+    kw_free(text);
+    kw_free(call);
+}
+
+/* Like `keyway-cli transactions retry`, this unparks it on every primary. A later sweep then recovers it. */
+static void retry_parked(struct kw_worker *worker, void *ctx) {
+    static struct kw_log_limit limit;
+    struct sweep *sweep = ctx;
+    kw_log_limited(&limit, KW_LOG_NOTICE,
+                   "Retrying parked cross-slot transaction %s once, because it has not hung any node.", sweep->due_id);
+    struct kw_str request = kw_txn_node_request("retry-once", sweep->due_id, NULL, 0);
+    for (struct kw_node *node = worker->nodes; node && !worker->draining; node = node->next) {
+        struct kw_link *link = node->serves_slots && !node->failed ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+        if (!link) continue;
+        struct kw_internal_call *call = kw_malloc(sizeof(*call));
+        *call = (struct kw_internal_call){.on_reply = on_retried};
+        if (kw_link_call_command(link, call, "KW.STEP %.*s", KW_ARG(request))) kw_free(call);
+    }
+    kw_str_deinit(&request);
+    kw_free(sweep);
+}
+
 static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
     struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
     struct kw_resp_reader reply = kw_resp_reader_over(text ? text : "", len);
@@ -65,11 +92,16 @@ static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
     (void)kw_resp_take_string(&reader);
     while (kw_resp_peek(&reader) && !sweep->scheduler->worker->draining) {
         struct kw_arg id = kw_resp_take_string(&reader);
-        unsigned slot = (unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT;
-        if (!reader.failed) recover(sweep, &id, slot);
+        unsigned slot = (unsigned)kw_resp_take_integer(&reader);
+        if (reader.failed) break;
+        if (slot < KW_SLOT_COUNT) {
+            recover(sweep, &id, slot);
+        } else {
+            snprintf(sweep->due_id, sizeof(sweep->due_id), "%.*s", KW_ARG(id));
+        }
     }
     kw_free(text);
-    kw_free(sweep);
+    if (!sweep->due_id[0] || !kw_mailbox_call(&sweep->scheduler->worker->mailbox, retry_parked, sweep)) kw_free(sweep);
 }
 
 static void sample_locks(struct kw_worker *worker, void *ctx) {

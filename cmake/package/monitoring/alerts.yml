@@ -87,7 +87,7 @@ groups:
           summary: "A parked transaction holds locks in {{ $value }} slots"
           description: >-
             A node failed twice while it ran the transaction, and commands on its keys fail. Run `keyway-cli
-            transactions list`, then retry or abort it.
+            transactions list`, then retry or abort it. Keyway may retry it once, a minute after the nodes are back.
 
       - alert: KeywayNodeDown
         expr: min by (job, node) (keyway_node_up) == 0

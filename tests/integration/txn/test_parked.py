@@ -1,16 +1,18 @@
 """
-A step that takes its node down runs twice, and its transaction is then parked until an operator retries or aborts it.
+A step that takes its node down runs twice, and its transaction is then parked until it is retried or aborted.
 
 The steps here are only slow. The tests send SIGKILL to a node while it runs one.
 """
 
 import json
+import pathlib
 import select
 import signal
 import subprocess
 import time
 
 import harness
+import pytest
 import web
 from cli_harness import DEGRADED, FAILED, CliTest
 from harness import ReplyError, encode, wait_until
@@ -155,6 +157,62 @@ class WithReplicas(ParkedTest):
         self.assertSuccess(self.cli("transactions", "retry", name), "has finished")
         self.assertEqual((self.balances(), self.transactions()), ([70, 230], []))
         self.assertExit(self.cli("transactions", "retry", name), FAILED, "No transaction with this ID")
+
+
+class AutomaticRetry(ParkedTest):
+    TEST_TIMEOUT = 400
+    shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
+    script = """redis.call('INCR', KEYS[1])
+    if redis.call('INCR', KEYS[2]) == 1 then
+        redis.log(redis.LOG_WARNING, 'running ' .. ARGV[1])
+        for i = 1, 2e10 do end
+    end"""
+
+    def runs(self, node, name):
+        return pathlib.Path(node.log_path).read_text().count("running " + name)
+
+    def park(self, name, number, first_hangs=False):
+        """Kills both nodes in the step, restarts them, and returns the keys."""
+        keys = [self.cluster.key(shard, name, number) for shard in (HOME, PARTICIPANT)]
+        primary = self.cluster.primary_of(PARTICIPANT)
+        nodes = [primary, *wait_until(lambda: self.cluster.replicas_of(primary), what="the replica")]
+        hang_log = pathlib.Path(primary.dir, "keyway-%s.hangs" % primary.id)
+        before = hang_log.read_bytes()
+        reply = self.send([("EVAL", self.script, 2, *keys, name)])
+        if first_hangs:
+            wait_until(lambda: hang_log.read_bytes() != before, 30, "the watchdog to notice")
+        for node in nodes:
+            wait_until(lambda node=node: self.runs(node, name), 30, "the step to run")
+            node.kill()
+        for node in reversed(nodes):
+            self.restart(node)
+        self.assertFailsWith(reply(), "INDOUBT")
+        self.meta.wait_in_sync(primary)
+        return keys
+
+    def states(self):
+        return {t["shards"][0]["keys"][0].partition("}")[2]: (t["state"], t["attempts"]) for t in self.transactions() or []}
+
+    @pytest.mark.long
+    def test_only_a_step_that_has_not_hung_is_retried_and_only_once(self):
+        self.start_proxy()  # a second one
+        self.park("hanging", 2, first_hangs=True)
+        self.park("crashing", 3)
+        primary = self.cluster.primary_of(PARTICIPANT)
+        before, began = self.runs(primary, "crashing"), time.monotonic()
+        wait_until(lambda: self.runs(primary, "crashing") > before, 90, "the automatic retry")
+        primary.kill()
+        self.assertGreater(time.monotonic() - began, 50)
+        self.restart(primary)
+        parked = {"hanging": ("parked", 2), "crashing": ("parked", 3)}
+        wait_until(lambda: self.states() == parked, 60, "it to be parked again")
+        self.meta.wait_in_sync(primary)
+
+        keys = self.park("harmless", 4)
+        self.cluster.primary_of(PARTICIPANT)("EVAL", ENTER_AND_CALL, 0, "SET", keys[1], 10)
+        wait_until(lambda: self.c("MGET", *keys) == [b"1", b"11"], 90, "the harmless script to finish")
+        wait_until(lambda: self.states() == parked, what="only the others to be parked")
+        self.assertEqual([sum(self.runs(node, name) for node in self.cluster.nodes) for name in parked], [2, 3])
 
 
 class WithRestarts(ParkedTest):

@@ -9,7 +9,8 @@
  * run on copies of their keys.
  *
  * In some worlds, one write of the first transaction kills its node. That must happen only twice, and once more each
- * time that an operator retries it. Unless nodes also fail at random, no other transaction may be parked.
+ * time that an operator retries it. Unless nodes also fail at random, no other transaction may be parked. Some of
+ * these worlds allow the automatic retry, which adds one death, unless the write hangs its node.
  *
  *   test_txn_sim FIRST_SEED [COUNT]    runs only these seeds, and traces the steps if there is just one
  */
@@ -101,19 +102,23 @@ static struct world {
     unsigned run_count;
     kw_step_node nodes[SHARDS]; /* the current primaries */
     kw_attempt_record files[SHARDS];
-    bool restarts; /* a failed primary returns with its file, instead of being replaced */
+    bool restarts;     /* a failed primary returns with its file, instead of being replaced */
+    bool retries_once; /* the shards have had their replicas for long enough */
+    kw_hang_log hangs[SHARDS];
     unsigned processes;
     bool durable, hops_forever, fails_over, copies_keys;
     struct {
         char name[KW_TXN_NAME_SIZE + 2]; /* the part of its IDs that all attempts share */
         bool exists, was_aborted;
+        enum { CRASHES, HANGS, HANGS_AND_LOSES_DISK, HANGS_AND_IS_REMOVED, EFFECT_COUNT } effect;
         unsigned deaths, retries, shard; /* `shard` had the last death */
+        unsigned early_requests;         /* for the automatic retry, before the operator acts */
     } killer;
     const char *violation;
 } world;
 
 static struct {
-    unsigned steps, recoveries, deadlocks, retries, aborts;
+    unsigned steps, recoveries, deadlocks, retries, automatic_retries, aborts;
     unsigned early_replies, cancellations, orphaned_members; /* of merged batches */
     unsigned finished_on_copies, left_copies;
 } totals;
@@ -125,7 +130,8 @@ static enum sabotage {
     NO_BARRIER,
     SILENCE_IGNORED,
     CANCELED_LATE,
-    START_UNSAVED
+    START_UNSAVED,
+    HANG_UNLOGGED
 } sabotage;
 static lua_State *lua;
 static struct kw_scripts *scripts;
@@ -192,9 +198,11 @@ static struct kw_str step_reply;
 static kw_step *paused_step;
 static kw_step_server server; /* see lua_run_in_module() */
 static kw_step_node *running_node;
+static int64_t watched_hash; /* what the watchdog would have seen during the last write of a client */
 
 static kw_text server_call(kw_arena *arena, kw_list argv, unsigned flags KW_UNUSED) {
     kw_text result;
+    if (kw_text_is(argv.items[0], "append")) watched_hash = running_node->running;
     luaL_checkstack(lua, (int)argv.count + 1, NULL);
     lua_getglobal(lua, "server_call");
     for (size_t i = 0; i < argv.count; i++) lua_pushlstring(lua, argv.items[i].bytes, argv.items[i].length);
@@ -274,7 +282,12 @@ static kw_attempt_record server_load_attempts(void) {
     return world.files[running_node - world.nodes];
 }
 
-static void server_save_attempts(kw_attempt_record record) {
+static size_t server_collect_hangs(const kw_hang_log **logs) {
+    *logs = world.hangs;
+    return world.killer.effect == HANGS_AND_IS_REMOVED ? SHARDS - 1 : SHARDS;
+}
+
+static void server_save_attempts(kw_attempt_record record, bool must_sync KW_UNUSED) {
     if (sabotage == START_UNSAVED) record.last_started = 0;
     world.files[running_node - world.nodes] = record;
 }
@@ -301,6 +314,7 @@ static int lua_run_in_module(lua_State *state) {
                               .now_ms = server_now_ms,
                               .load_attempts = server_load_attempts,
                               .save_attempts = server_save_attempts,
+                              .collect_hangs = server_collect_hangs,
                               .reply = server_reply,
                               .reply_string = server_reply_string};
     kw_text argv[8];
@@ -587,6 +601,8 @@ static bool is_running(unsigned proxy, const char *id) {
 
 static void run_step(unsigned shard, const char *sha1, const struct kw_str *args, const char *command) {
     running_node = &world.nodes[shard];
+    running_node->replicated_ms = world.retries_once ? 60000 : 59999;
+    running_node->cluster_size = SHARDS;
     call_model("run", "usbs", shard, sha1, args, command);
     assert_null(paused_step);
 }
@@ -612,6 +628,12 @@ static void resolve_parked(unsigned slot) {
     bool is_killer = world.killer.exists && strstr(id, world.killer.name);
     bool gives_up = is_killer && world.killer.deaths > 2, aborts = gives_up && random_below(2);
     if (!is_killer && !world.fails_over) world.violation = "an innocent transaction was parked";
+    /* The nodes must enforce the rule, however often and however late the proxies send this step. */
+    if (is_killer && world.killer.early_requests > 0) {
+        world.killer.early_requests--;
+        for (unsigned shard = 0; shard < SHARDS; shard++) run_operator_step(shard, "retry-once", id);
+        return;
+    }
     if (gives_up && !aborts) call_model("set_fatal", "ss", "", "");
     if (aborts) run_operator_step(world.owner[fields.home_slot], "purge", id);
     for (unsigned shard = 0; shard < SHARDS; shard++) run_operator_step(shard, aborts ? "unpark" : "retry", id);
@@ -690,7 +712,12 @@ static void kill_node(unsigned shard) {
     /* Until the key is locked, it can migrate to a node that knows nothing of the first death. */
     if (world.killer.deaths == 1 && world.killer.shard != shard) world.killer.deaths = 0;
     world.killer.shard = shard;
-    if (++world.killer.deaths > 2 + world.killer.retries) world.violation = "a step has killed its node too often";
+    unsigned automatic = world.retries_once && world.killer.effect == CRASHES;
+    if (++world.killer.deaths > 2 + automatic + world.killer.retries)
+        world.violation = "a step has killed its node too often";
+    totals.automatic_retries += world.killer.deaths > 2 + world.killer.retries;
+    if (world.killer.effect == HANGS && sabotage != HANG_UNLOGGED) world.hangs[shard].hung[0] = watched_hash;
+    if (world.killer.effect == HANGS_AND_LOSES_DISK) world.hangs[shard].since_ms = now().wall_ms + 1;
     fail_over(shard, 1 + random_below(3));
     for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
         if (message->stage != TO_NODE || message->shard != shard) continue;
@@ -838,6 +865,9 @@ static void create_world(unsigned seed) {
         client->is_multi = client->may_merge = true;
     }
     world.killer.exists = seed % 3 == 1;
+    world.killer.effect = seed / 6 % EFFECT_COUNT;
+    world.killer.early_requests = seed % 11 % 4;
+    world.retries_once = seed % 13 > 2;
     world.restarts = seed % 5 < 2;
     world.fails_over = seed % 6 != 1;
     if (world.killer.exists) world.clients[0].workload %= READ;
@@ -902,6 +932,7 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     if (seed_count < SEEDS) return;
     assert_true(totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0);
     assert_true(totals.early_replies > 0 && totals.cancellations > 0 && totals.orphaned_members > 0);
+    assert_true(totals.automatic_retries > 0);
     assert_true(totals.finished_on_copies > 0 && totals.left_copies > 0);
 }
 
@@ -949,6 +980,7 @@ static void test_every_rule_is_needed(void **state) {
         {"a repeated step waits for the first one's writes", "", NO_BARRIER},
         {"a step without a reply is suspect", "", SILENCE_IGNORED},
         {"a node saves which attempt it starts", "", START_UNSAVED},
+        {"a node logs which step hangs it", "", HANG_UNLOGGED},
     };
     (void)state;
     for (size_t i = 0; i < KW_ARRAY_LEN(mutations); i++) {
