@@ -299,7 +299,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {"host", "Take a host out of service, and put it back",
      .description = "Prepares a host for maintenance. See docs/operate/reboot.md."},
 
-    {"host drain", "Move primaries, leadership and clients off a host", .usage = "[HOST] [options]",
+    {"host drain", "Move primaries, leadership and clients off a host",
+     .usage = "[HOST] [--force] [--shutdown] [--timeout S] [options]",
      .description =
          "Replaces the host's primaries with planned failovers, moves the metadata leadership, and drains its "
          "proxies. HOST is an address without a port, and defaults to this host. The command changes "
@@ -314,7 +315,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                    "1    The drain is unsafe, or did not finish\n"
                    "3    The host is drained, but stopping it would cause an outage"},
 
-    {"host resume", "Put a drained host back into service", .usage = "[HOST] [options]",
+    {"host resume", "Put a drained host back into service", .usage = "[HOST] [--boot] [options]",
      .description = "Makes the host's proxies report ready, and lets failback return primaries to it. HOST is an "
                     "address without a port, and defaults to this host.",
      .examples = "# Resume a host after maintenance\n"

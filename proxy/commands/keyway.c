@@ -73,6 +73,7 @@ static const struct subcommand {
     {"shards", NULL, NULL, false, 0, "", "Return the shards and their slots."},
     {"slots", NULL, NULL, false, 0, "", "Return the slot map in the format of CLUSTER SLOTS."},
     {"nodes", NULL, NULL, false, 0, "", "Return the Redis nodes with their role, replication offset and lag."},
+    {"hosts", NULL, NULL, false, 0, "", "Return the hosts and their processes."},
     {"proxies", NULL, NULL, false, 0, "", "Return the registered proxies."},
     {"ops", NULL, NULL, false, 0, "[ENDED]",
      "Return the running operations. With ENDED, return the result of the last slot migration."},
