@@ -39,7 +39,7 @@ static bool is_safe_to_drain(const struct kw_api *api, const char *host) {
     return safe;
 }
 
-/* DRAIN host [FORCE | SHUTDOWN] */
+/* DRAIN host [(FORCE | SHUTDOWN)] */
 static void handle_drain(struct kw_api_call *call) {
     char host[HOST_SIZE];
     bool force = false, shuts_down = call->arg_count == 2 && kw_arg_is(&call->args[1], "shutdown");
@@ -96,7 +96,7 @@ static void handle_drained(struct kw_api_call *call) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|host", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"keyway|host|drain", -4, KW_API_WRITE, KW_API_RERUN, handle_drain, 0, "<host> [FORCE | SHUTDOWN]", "Keep failback and the leadership away from a host. Prefer keyway-cli host drain, which also moves its primaries and clients."},
+    {"keyway|host|drain", -4, KW_API_WRITE, KW_API_RERUN, handle_drain, 0, "<host> [(FORCE | SHUTDOWN)]", "Keep failback and the leadership away from a host. Prefer keyway-cli host drain, which also moves its primaries and clients."},
     {"keyway|host|drained", 3, KW_API_READ, 0, handle_drained, 0, "", "List the drained hosts."},
     {"keyway|host|plan", -4, KW_API_READ, KW_API_LEADER_ONLY, handle_plan, 0, "<host> [SHUTDOWN]", "Return the remaining steps of a host's drain, and its risks."},
     {"keyway|host|resume", -4, KW_API_WRITE, KW_API_RERUN, handle_resume, 0, "<host> [BOOT]", "Put a drained host back into service. BOOT undoes only the drain of a shutdown."},
