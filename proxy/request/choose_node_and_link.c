@@ -74,7 +74,10 @@ static struct kw_link *durable_link(struct kw_node *node, const struct kw_reques
     if (!prefer || prefer->node != node || kw_link_is_closing(prefer) || !kw_link_is_durable(prefer)) {
         link = kw_link_for(node, req, KW_LINK_DURABLE, KW_LINK_DURABLE3);
     }
-    return link && req->flags & KW_REQF_DURABLE && kw_confirm_is_stuck(link, req->replicas) ? NULL : link;
+    bool is_held = link && req->flags & KW_REQF_DURABLE && kw_confirm_is_stuck(link, req->replicas);
+    if (!is_held) return link;
+    kw_node_outage_probe(node);
+    return NULL;
 }
 
 /* The slow path, for requests that cannot use just any shared or replica link. */

@@ -116,9 +116,26 @@ bool kw_node_outage_record(struct kw_node *node, const char *text, size_t len) {
         if (kw_starts_with(text, len, causes[i].prefix)) cause = causes[i].cause;
     }
     /* A node without a lease drops its slots, so its CLUSTERDOWN is only a symptom. */
-    if (cause == no_lease || recent_cause(node) != no_lease || !kw_resp_is_error(text, len, "CLUSTERDOWN"))
-        node->outage = (struct kw_node_outage){cause, kw_worker_now_us(node->worker)};
+    if (cause == no_lease || recent_cause(node) != no_lease || !kw_resp_is_error(text, len, "CLUSTERDOWN")) {
+        node->outage.cause = cause;
+        node->outage.seen_us = kw_worker_now_us(node->worker);
+    }
     return cause != NULL;
+}
+
+static void on_probe_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    (void)req;
+    if (text[0] == '-') (void)kw_node_outage_record(link->node, text, len);
+}
+
+void kw_node_outage_probe(struct kw_node *node) {
+    static const struct kw_reply_handler handler = {.reply = on_probe_reply};
+    uint64_t now_us = kw_worker_now_us(node->worker);
+    if (now_us - node->outage.probed_us < OUTAGE_US / 4) return;
+    node->outage.probed_us = now_us;
+    struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
+    /* Without this reply, a request that times out only gets a less specific error. */
+    if (link) (void)kw_link_send_command(link, &handler, "DBSIZE");
 }
 
 bool kw_node_outage_explain(const struct kw_worker *worker, const struct kw_node *node, int slot,

@@ -29,10 +29,17 @@ void kw_node_errors_tick(struct kw_node *node);
 struct kw_node_outage {
     const char *cause; /* static; why the node last rejected a command, or NULL if not because of an outage */
     uint64_t seen_us;
+    uint64_t probed_us; /* when kw_node_outage_probe() last sent a command */
 };
 
 /* Records why the node has rejected a command. Returns true if the error means that it serves no keys. */
 bool kw_node_outage_record(struct kw_node *node, const char *text, size_t len);
+
+/*
+ * Checks whether the node serves keys, at most a few times per second. Call it while a request is held instead of
+ * being sent, because such a request gets no rejection that would show an outage.
+ */
+void kw_node_outage_probe(struct kw_node *node);
 
 /*
  * Appends the error for a command that did not run, and returns true, if `node` does not serve `slot` now. `node` is

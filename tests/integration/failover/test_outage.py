@@ -150,6 +150,18 @@ class OneError(Base):
         [script] = self.requests()["cross-slot script"]
         self.assertError(self.connect(self.durable)(*script), OUTAGE + "node %s has no lease" % self.primary.addr)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_durable_write_behind_a_wait(self):
+        """The frozen replica lacks a write, so WAIT blocks. The proxy holds later writes, and sees no rejection."""
+        self.service.kill()
+        self.replica.freeze()
+        self.primary("INCR", self.key)
+        self.wait_fenced()
+        client = self.connect(self.durable)
+        for _ in range(3):
+            self.assertError(client("INCR", self.key), OUTAGE + "node %s has no lease" % self.primary.addr)
+
     def test_the_cause_does_not_expire_between_two_attempts(self):
         """A proxy remembers a rejection for 500 ms, so these requests time out around then."""
         clients = [self.connect(self.new_proxy({"request-timeout": ms})) for ms in range(480, 580, 20)]
