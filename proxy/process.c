@@ -15,6 +15,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/net/address.h"
 #include "base/net/bind.h"
 #include "base/net/listening.h"
 #include "base/random.h"
@@ -436,6 +437,24 @@ static long long announced_port(const struct kw_settings *settings) {
     return settings->tls.port && (settings->tls.replication || !settings->port) ? settings->tls.port : settings->port;
 }
 
+static bool is_loopback(struct kw_bind_host entry) {
+    char host[KW_ADDRESS_TEXT_SIZE];
+    snprintf(host, sizeof(host), "%.*s", (int)entry.len, entry.host);
+    return kw_host_is_loopback(host) || strcmp(host, "localhost") == 0;
+}
+
+/* Under a loopback address, the proxy would belong to no host, so `keyway-cli host drain` would leave it in service. */
+static struct kw_bind_host announced_host(const struct kw_settings *settings) {
+    const char *cursor = settings->bind;
+    struct kw_bind_host first = {"", 0, false}, other;
+    if (!kw_bind_next(&cursor, &first) || !is_loopback(first)) return first;
+    while (kw_bind_next(&cursor, &other)) {
+        bool is_certain = !other.optional && !kw_bind_is_wildcard(other.host, other.len);
+        if (is_certain && !is_loopback(other)) return other;
+    }
+    return first;
+}
+
 static void fill_identity(struct kw_server *server, const struct kw_settings *settings, const char *stable_id) {
     server->info = (struct kw_server_info){
         .config_file = kw_config_path(server->cfg) ? kw_config_path(server->cfg) : "",
@@ -454,9 +473,7 @@ static void fill_identity(struct kw_server *server, const struct kw_settings *se
     server->client_id_base = 1 + random % (KW_CLIENT_ID_LIMIT - KW_CLIENT_ID_SPAN);
     ssize_t len = readlink("/proc/self/exe", server->info.executable, sizeof(server->info.executable) - 1);
     server->info.executable[len > 0 ? len : 0] = '\0';
-    const char *cursor = settings->bind;
-    struct kw_bind_host at = {"", 0, false};
-    kw_bind_next(&cursor, &at);
+    struct kw_bind_host at = announced_host(settings);
     snprintf(server->address, sizeof(server->address), "%.*s:%lld", (int)at.len, at.len ? at.host : "",
              announced_port(settings));
 }

@@ -447,6 +447,11 @@ class Registration(FollowTest):
         wait_until(lambda: self.listed() == {}, 45, "the killed proxy to expire")
         two.start(wait=True)
 
+    def test_loopback_address_is_not_registered_if_there_is_another(self):
+        name = "0x7f.0.0.2"  # stands for a host name, and resolves everywhere
+        proxy = self.start({"bind": [HOST, "-192.0.2.1", name]})
+        wait_until(lambda: "%s:%d" % (name, proxy.port) in self.listed(), 10, "the other address to be listed")
+
     def test_wildcard_bind_registers_concrete_address(self):
         proxy = self.start({"bind": "0.0.0.0"})
         wait_until(lambda: "%s:%d" % (HOST, proxy.port) in self.listed(), 10, "the local address of its connection to be listed")
