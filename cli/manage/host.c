@@ -12,6 +12,7 @@
 
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/net/address.h"
 #include "cli/connect/link.h"
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
@@ -52,8 +53,10 @@ static bool is_local(const char *host) {
     bool found = false;
     if (getaddrinfo(host, NULL, &(struct addrinfo){.ai_socktype = SOCK_STREAM}, &addresses) != 0) return false;
     if (getifaddrs(&interfaces) != 0) interfaces = NULL;
-    for (const struct ifaddrs *interface = interfaces; interface != NULL; interface = interface->ifa_next) {
-        for (const struct addrinfo *address = addresses; address != NULL; address = address->ai_next)
+    for (const struct addrinfo *address = addresses; address != NULL; address = address->ai_next) {
+        /* Debian resolves a host's own name to 127.0.1.1, which no interface lists. */
+        found |= kw_address_is_loopback(address->ai_addr);
+        for (const struct ifaddrs *interface = interfaces; interface != NULL; interface = interface->ifa_next)
             found |= is_same_address(interface->ifa_addr, address->ai_addr);
     }
     freeifaddrs(interfaces);
@@ -64,7 +67,7 @@ static bool is_local(const char *host) {
 /* Adds the host if it is the one that the user means. Every host's sidecar proxy registers a loopback address. */
 static void consider(const struct kw_cli_context *cli, struct kw_arg host, json_t *names) {
     const char *name = KW_CLI_TEXT("%.*s", (int)host.len, host.data);
-    bool is_loopback = kw_starts_with(host.data, host.len, "127.") || kw_arg_equals(host, "::1");
+    bool is_loopback = kw_host_is_loopback(name) || strcmp(name, "localhost") == 0;
     bool matches = cli->arg_count > 0 ? strcmp(name, cli->args[0]) == 0 : !is_loopback && is_local(name);
     if (matches) (void)json_object_set_new(names, name, json_true());
 }
@@ -230,14 +233,19 @@ static bool record_drain(struct kw_cli_context *cli, const char *host) {
 
 static int drain_host(struct kw_cli_context *cli, const char *host) {
     KW_ASSERT(!request.boots);
-    if (!cli->force && !request.shuts_down) {
+    bool must_be_safe = !cli->force && !request.shuts_down;
+    if (must_be_safe) {
         int code = check_risks(cli, host, KW_CLI_TEXT("Cannot drain host %s safely:", host));
         if (code == KW_EXIT_DEGRADED) (void)fputs("No changes were made. To drain it anyway, pass --force.\n", stderr);
         if (code != KW_EXIT_OK) return KW_EXIT_FAILED;
     }
     if (!record_drain(cli, host) || !follow_plan(cli, host)) return KW_EXIT_FAILED;
     if (!request.shuts_down && !drain_proxies(cli, host, false)) return KW_EXIT_FAILED;
-    if (cli->dry_run) return KW_EXIT_OK;
+    if (cli->dry_run) {
+        if (!must_be_safe)
+            (void)check_risks(cli, host, KW_CLI_TEXT("Warning: If host %s stops after this drain:", host));
+        return KW_EXIT_OK;
+    }
     int code = check_risks(cli, host, KW_CLI_TEXT("Drained host %s as far as possible. If it stops now:", host));
     if (code != KW_EXIT_OK) return code;
     if (request.shuts_down) {

@@ -52,9 +52,12 @@ static void handle_drain(struct kw_api_call *call) {
                           host, host);
         return;
     }
-    /* An operator's drain must outlast the reboots that are part of the maintenance. */
-    bool by_operator = !shuts_down || kw_drained_hosts_cause(kw_api_state(call->api), host) == KW_DRAINED_BY_OPERATOR;
-    record_cause(call, host, by_operator ? KW_DRAINED_BY_OPERATOR : KW_DRAINED_BY_SHUTDOWN);
+    /*
+     * Neither cause replaces the other. An operator's drain must outlast the reboots that are part of the maintenance.
+     * And if it hid the shutdown, another host that shuts down would hand its primaries to nodes that are stopping.
+     */
+    enum kw_drained_by cause = shuts_down ? KW_DRAINED_BY_SHUTDOWN : KW_DRAINED_BY_OPERATOR;
+    record_cause(call, host, cause | kw_drained_hosts_cause(kw_api_state(call->api), host));
 }
 
 /* RESUME host [BOOT] */
@@ -62,7 +65,7 @@ static void handle_resume(struct kw_api_call *call) {
     char host[HOST_SIZE];
     bool boots;
     if (!parse_host(call, host) || !kw_api_parse_flag(call, 1, "boot", &boots) || !kw_api_require_leader(call)) return;
-    bool stays = boots && kw_drained_hosts_cause(kw_api_state(call->api), host) == KW_DRAINED_BY_OPERATOR;
+    bool stays = boots && (kw_drained_hosts_cause(kw_api_state(call->api), host) & KW_DRAINED_BY_OPERATOR);
     record_cause(call, host, stays ? KW_DRAINED_BY_OPERATOR : KW_DRAINED_BY_NONE);
 }
 

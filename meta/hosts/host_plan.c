@@ -1,7 +1,10 @@
 /* Examines the shards, the metadata nodes and the proxies as if the host, and every other drained host, had stopped. */
 #include "meta/hosts/host_plan.h"
 
+#include <stdio.h>
+
 #include "base/alloc.h"
+#include "base/net/address.h"
 #include "cluster/topology/host.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
@@ -159,12 +162,20 @@ static void plan_members(const struct planner *planner) {
     }
 }
 
+/* A proxy on a loopback address cannot take over the clients of one that other hosts connect to. */
+static bool is_sidecar(const struct planner *planner, struct kw_arg host) {
+    char name[KW_ADDRESS_TEXT_SIZE];
+    snprintf(name, sizeof(name), "%.*s", (int)host.len, host.data);
+    return kw_host_is_loopback(name) && !kw_host_is_loopback(planner->host);
+}
+
 static void plan_proxies(const struct planner *planner) {
     struct kw_arg drained = kw_drained_hosts_record(kw_api_state(planner->api));
     struct kw_ptable_item proxy;
     unsigned here = 0, remaining = 0;
     for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(planner->api, KW_META_PROXIES), &cursor, &proxy);) {
         struct kw_arg host = kw_host_of(kw_api_proxy_address(&proxy));
+        if (is_sidecar(planner, host)) continue;
         if (kw_arg_equals(host, planner->host)) {
             here++;
         } else if (!kw_drained_hosts_find(drained, host) && kw_api_proxy_is_serving(planner->api, &proxy)) {

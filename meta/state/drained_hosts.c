@@ -2,7 +2,7 @@
 #include "meta/state/drained_hosts.h"
 
 const char *kw_drained_by_name(enum kw_drained_by cause) {
-    static const char *const names[] = {"", "operator", "shutdown"};
+    static const char *const names[] = {"", "operator", "shutdown", "operator+shutdown"};
     KW_ASSERT(cause < KW_ARRAY_LEN(names));
     return names[cause];
 }
@@ -14,8 +14,10 @@ struct kw_arg kw_drained_hosts_record(const struct kw_meta_state *state) {
 enum kw_drained_by kw_drained_hosts_next(struct kw_arg *rest, struct kw_arg *host) {
     if (rest->len == 0) return KW_DRAINED_BY_NONE;
     *host = kw_arg_cut(rest, ' ');
-    bool by_shutdown = kw_arg_equals(kw_arg_cut(rest, ' '), kw_drained_by_name(KW_DRAINED_BY_SHUTDOWN));
-    return by_shutdown ? KW_DRAINED_BY_SHUTDOWN : KW_DRAINED_BY_OPERATOR;
+    struct kw_arg name = kw_arg_cut(rest, ' ');
+    if (kw_arg_equals(name, kw_drained_by_name(KW_DRAINED_BY_SHUTDOWN))) return KW_DRAINED_BY_SHUTDOWN;
+    if (kw_arg_equals(name, kw_drained_by_name(KW_DRAINED_BY_BOTH))) return KW_DRAINED_BY_BOTH;
+    return KW_DRAINED_BY_OPERATOR;
 }
 
 enum kw_drained_by kw_drained_hosts_find(struct kw_arg record, struct kw_arg host) {

@@ -9,14 +9,15 @@
 
 #define KW_DRAINED_HOSTS_KEY "drained-hosts" /* "HOST CAUSE " for each host, with the names below */
 
-/* A host with a higher value is a worse place for a primary. */
+/* The two causes are bits, because each ends separately. A host with a higher value is a worse place for a primary. */
 enum kw_drained_by {
-    KW_DRAINED_BY_NONE,
-    KW_DRAINED_BY_OPERATOR, /* until an operator resumes the host */
-    KW_DRAINED_BY_SHUTDOWN, /* until it has booted again */
+    KW_DRAINED_BY_NONE = 0,
+    KW_DRAINED_BY_OPERATOR = 1, /* until an operator resumes the host */
+    KW_DRAINED_BY_SHUTDOWN = 2, /* until it has booted again */
+    KW_DRAINED_BY_BOTH = 3,
 };
 
-/* Returns "", "operator" or "shutdown". */
+/* Returns "", "operator", "shutdown" or "operator+shutdown". */
 const char *kw_drained_by_name(enum kw_drained_by cause);
 
 /* Returns the record, which is empty if no host is drained. It is borrowed until the next apply. */

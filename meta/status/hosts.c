@@ -314,6 +314,15 @@ static void describe_quorum(const struct kw_hosts *hosts, const struct host *hos
     kw_str_append_text(out, ".");
 }
 
+/* A drain may have been interrupted or forced, and a later failover may bring a primary back. */
+static bool serves_slots(const struct kw_hosts *hosts, const struct host *host) {
+    for (const struct process *process = host->processes; process < host->processes + host->count; process++) {
+        if (process->kind != REDIS || process->state == DOWN) continue;
+        if (kw_map_owns_slots(hosts->map, (int)process->node)) return true;
+    }
+    return false;
+}
+
 static void describe_host(const struct kw_hosts *hosts, const struct host *host, const unsigned *shard_ids,
                           struct kw_str *out) {
     kw_str_printf(out, "Host %s is %s%s.", host->name, host->is_down ? "down" : "drained",
@@ -331,6 +340,9 @@ static void describe_host(const struct kw_hosts *hosts, const struct host *host,
                       "stays drained, run `keyway-cli host resume %s`.",
                       host->name);
     } else if (is_drained(host)) {
+        if (serves_slots(hosts, host))
+            kw_str_printf(out, " It still has a primary, so run `keyway-cli host drain %s` before you stop it.",
+                          host->name);
         kw_str_printf(out, " When the maintenance is done, run `keyway-cli host resume %s`.", host->name);
     } else {
         kw_str_append_text(out, " Start the host and its services, or check its network. If it is permanently lost, "

@@ -123,9 +123,10 @@ static void on_pause(struct kw_meta_state *state, const struct change *change) {
 static void on_drained_hosts(struct kw_meta_state *state, const struct change *change) {
     struct kw_arg rest = change->after, host;
     for (enum kw_drained_by cause; (cause = kw_drained_hosts_next(&rest, &host));) {
+        enum kw_drained_by added = cause & ~kw_drained_hosts_find(change->before, host);
         struct kw_event event = {
-            .type = KW_EVENT_HOST_DRAINED, .subject = host, .after = kw_arg_of(kw_drained_by_name(cause))};
-        if (kw_drained_hosts_find(change->before, host) != cause) kw_history_append(state, &event);
+            .type = KW_EVENT_HOST_DRAINED, .subject = host, .after = kw_arg_of(kw_drained_by_name(added))};
+        if (added) kw_history_append(state, &event);
     }
     for (rest = change->before; kw_drained_hosts_next(&rest, &host);) {
         if (!kw_drained_hosts_find(change->after, host))

@@ -92,6 +92,7 @@ class HostDrain(CliTest):
         (first,) = self.drained()
         other = next(host for host in HOSTS if host != first)
         self.assertExit(self.cli("host", "drain", other), FAILED, "would lose its quorum", "would be unavailable", "No changes were made")
+        self.assertExit(self.cli("host", "drain", other, "--force", "--dry-run"), 0, "would lose its quorum")
         self.assertExit(self.cli("host", "drain", other, "--force"), DEGRADED, "as far as possible")
         self.assertNotIn(first, self.primary_hosts())
         self.assertExit(self.cli("host", "drain", "127.0.0.9"), FAILED, "no process on 127.0.0.9")
@@ -103,6 +104,31 @@ class HostDrain(CliTest):
         for host in HOSTS:
             self.assertSuccess(self.cli("host", "resume", host, "--boot"))
         self.assertEqual(self.drained(), {})
+
+    def test_operators_drain_does_not_hide_a_shutdown(self):
+        self.assertSuccess(self.cli("host", "drain", HOSTS[0]))
+        for options in (["--shutdown"], ["--force"]):
+            self.assertIn(self.cli("host", "drain", HOSTS[0], *options).returncode, (0, DEGRADED))
+            self.assertExit(self.cli("host", "drain", HOSTS[1], "--shutdown"), DEGRADED)
+            self.assertNotIn(HOSTS[0], self.primary_hosts())
+
+    def test_host_recognizes_a_name_that_resolves_to_a_loopback_address(self):
+        name = "0x7f.0.1.1"  # resolves like the host's own name in Debian's /etc/hosts
+        self.meta.wait_leader().keyway("HOST", "DRAIN", name, "SHUTDOWN")
+        self.assertSuccess(self.cli("host", "resume", "--boot"), "Host %s is in service" % name)
+
+    def test_sidecar_does_not_replace_the_last_proxy(self):
+        leader = self.meta.wait_leader()
+        for name, address in (("sidecar", "127.0.0.1:1"), ("shared", "192.0.2.1:1")):
+            leader.keyway("PROXY", "REGISTER", name, address, "0", 1, 0)
+            self.addCleanup(leader.keyway, "PROXY", "REMOVE", name)
+        self.assertIn("no other host has a proxy", str(leader.keyway("HOST", "PLAN", "192.0.2.1")))
+
+    def test_status_reports_an_interrupted_drain(self):
+        self.meta.wait_leader().keyway("HOST", "DRAIN", HOSTS[0], "FORCE")
+        wait_until(lambda: "still has a primary" in self.cli("status").stdout, 10, "the notice")
+        self.assertSuccess(self.cli("host", "drain", HOSTS[0]))
+        self.assertNotIn("still has a primary", self.cli("status").stdout)
 
     @pytest.mark.timing
     def test_host_that_shuts_down_during_a_drain_gets_no_primary(self):
