@@ -83,7 +83,8 @@ class PlannedFailover(harness.ProxyTest):
         """The old primary stalls for longer than `down-after`, usually before it has stepped down."""
         self.meta.wait_in_sync()
         primary = self.cluster.primary_of(shard)
-        with self.meta.raw() as client, self.cluster.replicas_of(primary)[0].client() as replica:
+        replicas = wait_until(lambda: self.cluster.replicas_of(primary), what="gossip to spread the last failover")
+        with self.meta.raw() as client, replicas[0].client() as replica:
             client.send(harness.encode("KEYWAY", "FAILOVER", primary.addr))
             while replica("ROLE")[0] != b"master" and not select.select([client.sock], [], [], 0)[0]:
                 pass
