@@ -42,6 +42,9 @@ enum {
     ELECTION_MS = 5000,  /* Redis abandons the election of CLUSTER FAILOVER FORCE after this */
 };
 
+_Static_assert(KW_FAILOVER_LEAVING_MS >= CONFIRM_MS + CATCH_UP_MS + KW_FAILOVER_HOLD_MS,
+               "proxies must hold their steps until the latest possible PAUSE has expired");
+
 static const char handover_unknown[] = "it was handing slots over to another shard, which has not reported the outcome";
 
 static void set_action(struct kw_failover_next *next, enum kw_failover_action action, int node, const char *why) {

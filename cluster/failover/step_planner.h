@@ -48,6 +48,8 @@ enum {
      * the pause does.
      */
     KW_FAILOVER_HOLD_MS = 7000,
+    /* How long proxies hold the steps of transactions for a planned failover, from its announcement. */
+    KW_FAILOVER_LEAVING_MS = 11500,
     /* A TAKEOVER that arrives later than this has no effect. */
     KW_FAILOVER_EXPIRE_MS = 300,
 };

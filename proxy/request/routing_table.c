@@ -83,6 +83,11 @@ static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topol
     kw_free(chosen);
 }
 
+/* Returns true if a planned failover took the slot from `previous`. One topology can show both that and its end. */
+static bool was_leaving(const struct kw_node *previous, const struct kw_topology *old, unsigned slot) {
+    return previous->leaving || (old->owner[slot] >= 0 && old->nodes[old->owner[slot]].leaving);
+}
+
 /* Detects failovers: a primary has lost all its slots to a node that had none. See node_of(). */
 static void mark_successors(struct kw_worker *worker, const struct kw_topology *old, const struct kw_topology *topology,
                             struct kw_node **by_index) {
@@ -98,7 +103,7 @@ static void mark_successors(struct kw_worker *worker, const struct kw_topology *
         if (!node || node->serves_slots || node->successor || served) continue;
         node->successor = by_index[now];
         /* The fence lasts only milliseconds, so this proxy may have missed it. A leaving node is only slow. */
-        if (!old->nodes[before].reachable && !node->leaving) kw_node_close_links(node, replaced);
+        if (!old->nodes[before].reachable && !was_leaving(node, old, slot)) kw_node_close_links(node, replaced);
     }
 }
 
@@ -108,9 +113,7 @@ static void mark_histories(struct kw_worker *worker, const struct kw_topology *o
     for (unsigned slot = 0; old && slot < KW_SLOT_COUNT; slot++) {
         struct kw_node *previous = kw_worker_owner(worker, slot);
         if (topology->owner[slot] < 0 || by_index[topology->owner[slot]] == previous) continue;
-        /* One topology can show both the new primary and the end of the failover. */
-        bool was_leaving = old->owner[slot] >= 0 && old->nodes[old->owner[slot]].leaving;
-        bool planned = previous && !previous->failed && (previous->leaving || was_leaving);
+        bool planned = previous && !previous->failed && was_leaving(previous, old, slot);
         kw_node_history_on_new_owner(by_index[topology->owner[slot]], previous, planned);
         if (previous && !(old->owner[slot] >= 0 && old->nodes[old->owner[slot]].fenced))
             kw_features.handed_over(previous, by_index[topology->owner[slot]], slot);

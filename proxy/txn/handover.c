@@ -55,7 +55,7 @@ void kw_txn_handover_update(struct kw_worker *worker) {
     const struct kw_node *leaving = kw_durable_leaving_node(worker);
     unsigned index = leaving ? leaving->index : 0;
     if (index != scheduler->leaving_index)
-        scheduler->handover_until_us = leaving ? kw_worker_now_us(worker) + KW_FAILOVER_HOLD_MS * 1000ULL : 0;
+        scheduler->handover_until_us = leaving ? kw_worker_now_us(worker) + KW_FAILOVER_LEAVING_MS * 1000ULL : 0;
     scheduler->leaving_index = index;
     if (STAILQ_EMPTY(&scheduler->held)) return;
     /* Each step is routed again, and returns here if it must still wait. */
@@ -66,5 +66,10 @@ void kw_txn_handover_update(struct kw_worker *worker) {
 
 bool kw_txn_handover_is_settled(const struct kw_worker *worker) {
     const struct kw_node *leaving = kw_durable_leaving_node(worker);
-    return !worker->txn || !leaving || !kw_txn_replication_is_pending(worker->txn, leaving);
+    if (!worker->txn || !leaving) return true;
+    /*
+     * Each new leader starts its time limits over, and can outlast the hold. If a gap between two steps counted as
+     * settled then, it would pause the node with the next step in flight. Without the report, it cancels the failover.
+     */
+    return kw_txn_handover_is_active(worker->txn) && !kw_txn_replication_is_pending(worker->txn, leaving);
 }

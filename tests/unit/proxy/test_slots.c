@@ -1,6 +1,6 @@
 /*
- * How a topology change affects a worker's nodes: which node succeeds a former primary, and which may be connected to
- * immediately. Nodes are named by single letters, as in test_topology.c.
+ * How a topology change affects a worker's nodes: which node succeeds a former primary, which may be connected to
+ * immediately, and what waits for a planned failover. Nodes are named by single letters, as in test_topology.c.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -21,6 +21,8 @@
 #include "proxy/request/routing_table.h"
 #include "proxy/settings/settings.h"
 #include "proxy/tracking/internal.h"
+#include "proxy/txn/handover.h"
+#include "proxy/txn/scheduler_internal.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_limits limits;
@@ -150,6 +152,60 @@ static void test_primaries_that_share_an_address(void **state KW_UNUSED) {
     assert_true(node('a')->failed);
 }
 
+static void announce_leaving(char letter) {
+    struct kw_topology *next = kw_topology_clone(worker->topology);
+    next->nodes[letter - 'a'].leaving = true;
+    kw_slots_set_topology(worker, next);
+    kw_topology_unref(next);
+}
+
+/* Promotes d, and ends the failover in the same topology. The old primary b sends no view, so it is unreachable. */
+static bool link_survives_failover(void) {
+    struct kw_link *link = kw_calloc(1, sizeof(*link));
+    *link = (struct kw_link){.worker = worker, .node = node('b'), .kind = KW_LINK_PRIVATE, .state = KW_LINK_READY};
+    node('b')->all = link;
+    topology("adc", "b", 2);
+    bool survives = !kw_link_is_closing(link);
+    node('b')->all = worker->links.dirty = NULL;
+    kw_free(link);
+    return survives;
+}
+
+static void test_failed_primary_loses_its_links(void **state KW_UNUSED) {
+    topology("abc", "d", 1);
+    assert_false(link_survives_failover());
+}
+
+static void test_slow_leaving_primary_keeps_its_links(void **state KW_UNUSED) {
+    topology("abc", "d", 1);
+    announce_leaving('b');
+    assert_true(link_survives_failover());
+}
+
+static void spend_in_planned_failover(uint64_t elapsed_ms) {
+    static struct kw_txn_scheduler scheduler;
+    scheduler = (struct kw_txn_scheduler){.worker = worker};
+    topology("abc", "d", 1);
+    announce_leaving('b');
+    worker->txn = &scheduler;
+    kw_txn_handover_update(worker);
+    worker->clock.now_us += elapsed_ms * 1000;
+    kw_txn_handover_update(worker);
+}
+
+/* The proxies take 3 s to confirm, the replica 1.5 s to catch up, and the old primary 4 s to step down. */
+static void test_steps_are_held_through_the_slowest_failover(void **state KW_UNUSED) {
+    spend_in_planned_failover(3000 + 1500 + 4000);
+    assert_true(kw_txn_handover_is_active(worker->txn));
+    assert_true(kw_txn_handover_is_settled(worker));
+}
+
+static void test_expired_hold_is_not_confirmed(void **state KW_UNUSED) {
+    spend_in_planned_failover(15000);
+    assert_false(kw_txn_handover_is_active(worker->txn));
+    assert_false(kw_txn_handover_is_settled(worker));
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_shard_follows_new_primary, set_up, tear_down),
@@ -157,6 +213,10 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_removed_successor_is_cleared, set_up, tear_down),
         cmocka_unit_test_setup_teardown(test_new_primary_skips_connect_backoff, set_up, tear_down),
         cmocka_unit_test_setup_teardown(test_primaries_that_share_an_address, set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_failed_primary_loses_its_links, set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_slow_leaving_primary_keeps_its_links, set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_steps_are_held_through_the_slowest_failover, set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_expired_hold_is_not_confirmed, set_up, tear_down),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
