@@ -238,11 +238,41 @@ bool kw_step_check_keys(kw_step *s) {
     return true;
 }
 
+/* A key whose expiry time has passed under its lock, and which the transaction still has to write. */
+typedef struct overdue_key {
+    struct overdue_key *next;
+    kw_text name;
+    long long expiry_ms, temporary_expiry_ms;
+} overdue_key;
+
+/* With a list in `overdue`, the key does not expire during this step. The caller must then call expire_overdue(). */
+static void restore_expiry(kw_step *s, kw_text key, long long at_ms, overdue_key **overdue) {
+    long long soon_ms = overdue ? s->server->now_ms() + 1 : 0;
+    if (overdue && at_ms < soon_ms) {
+        overdue_key *added = kw_arena_alloc(&s->arena, sizeof *added);
+        *added = (overdue_key){*overdue, kw_arena_copy(&s->arena, key), at_ms, soon_ms};
+        *overdue = added;
+        at_ms = soon_ms;
+    }
+    kw_step_require(s, s->server->set_expiry(key, at_ms));
+}
+
+/*
+ * Otherwise, the next transaction could lock the key within its extra millisecond, and extend it again. A rate
+ * limiter's window would then last for as long as its calls keep coming.
+ */
+static void expire_overdue(kw_step *s, const overdue_key *key) {
+    for (; key && !s->error.length; key = key->next) {
+        if (s->server->get_expiry(key->name) == key->temporary_expiry_ms)
+            kw_step_require(s, s->server->set_expiry(key->name, key->expiry_ms));
+    }
+}
+
 /*
  * `locks` is the slot's list. The state must go together with the locks, because a hop runs again if its key is still
  * locked but its result is gone.
  */
-static void release_listed(kw_step *s, int slot, kw_list locks) {
+static void release_listed(kw_step *s, int slot, kw_list locks, overdue_key **overdue) {
     kw_buffer released = {.arena = &s->scratch};
     kw_step_require(s, s->error.length || s->server->remove(kw_slot_key(&s->scratch, slot, "txn:", s->id)));
     for (size_t i = 0; i < locks.count && !s->error.length; i += 2) {
@@ -254,10 +284,8 @@ static void release_listed(kw_step *s, int slot, kw_list locks) {
         kw_buffer_push(&released, (kw_text){0});
         if (kw_key_is_large_copy(key)) kw_step_require(s, s->server->remove(key));
         (void)kw_lock_skip_mark(&held.detail);
-        if (kw_text_skip(&held.detail, "@") && kw_text_to_number(held.detail, INT64_MAX, &expiry_ms)) {
-            long long at_ms = (long long)expiry_ms, soon_ms = s->keeps_alive ? s->server->now_ms() + 1 : 0;
-            kw_step_require(s, s->server->set_expiry(key, at_ms > soon_ms ? at_ms : soon_ms));
-        }
+        if (kw_text_skip(&held.detail, "@") && kw_text_to_number(held.detail, INT64_MAX, &expiry_ms))
+            restore_expiry(s, key, (long long)expiry_ms, overdue);
         if (is_token(&key)) s->server->reserve(token_reservation(key), s->since_ms, s->reserve_ms);
     }
     if (released.length == 0) return;
@@ -270,7 +298,7 @@ static void release_listed(kw_step *s, int slot, kw_list locks) {
 }
 
 void kw_step_release_slot(kw_step *s, int slot) {
-    release_listed(s, slot, kw_locks_list(s, slot));
+    release_listed(s, slot, kw_locks_list(s, slot), NULL);
 }
 
 /* Before the commit point: locks all of the request's keys or none. */
@@ -581,9 +609,11 @@ static void step_apply(kw_step *s) {
             lowest = slot;
     }
     if (lowest < KW_SLOTS && !kw_step_check_attempt(s, lowest)) return;
-    s->keeps_alive = s->flags.releases = true;
-    for (size_t i = 0; i < s->keys.count; i++) release_listed(s, kw_text_slot(s->keys.items[i]), locks[i]);
+    overdue_key *overdue = NULL;
+    s->flags.releases = true;
+    for (size_t i = 0; i < s->keys.count; i++) release_listed(s, kw_text_slot(s->keys.items[i]), locks[i], &overdue);
     run_commands(s, commands, true, &finished);
+    expire_overdue(s, overdue);
 }
 
 /* ---- Interface */
