@@ -8,6 +8,9 @@
  * In some worlds, batches are merged, and are canceled at any moment. Their members then run alone. In others, scripts
  * run on copies of their keys.
  *
+ * In some worlds, keys expire. No key may do so in the middle of a transaction, or lose its expiry time. A step that is
+ * repeated after a failover can then have another result, and the client must get the one that lasts.
+ *
  * In some worlds, one write of the first transaction kills its node. That must happen only twice, and once more each
  * time that an operator retries it. Unless nodes also fail at random, no other transaction may be parked. Some of
  * these worlds allow the automatic retry, which adds one death, unless the write hangs its node.
@@ -105,6 +108,7 @@ static struct world {
     bool restarts;     /* a failed primary returns with its file, instead of being replaced */
     bool retries_once; /* the shards have had their replicas for long enough */
     kw_hang_log hangs[SHARDS];
+    bool has_volatile_keys;
     unsigned processes;
     bool durable, hops_forever, fails_over, copies_keys;
     struct {
@@ -182,7 +186,7 @@ static int lua_now_ms(lua_State *state) {
     return 1;
 }
 
-/* ---- The server functions of the module's steps. The model has no reservations, pauses, expiry or memory limit. */
+/* ---- The server functions of the module's steps. The model has no reservations, pauses or memory limit. */
 
 /* The steps log only a failed assertion. */
 static void log_and_abort(rm_context *context KW_UNUSED, const char *level KW_UNUSED, const char *format, ...) {
@@ -247,6 +251,14 @@ static bool server_set_fields(kw_text hash, kw_list pairs) {
     return true;
 }
 
+static bool server_set_expiry(kw_text key, long long at_ms) {
+    kw_arena arena = {0};
+    kw_text command = at_ms == KW_NO_EXPIRY ? KW_TEXT("PERSIST") : KW_TEXT("PEXPIREAT");
+    (void)call_for_integer(KW_LIST(command, key, kw_arena_integer(&arena, at_ms)));
+    kw_arena_clear(&arena);
+    return true;
+}
+
 static bool server_has_locks(int slot) {
     for (unsigned i = 0; i <= KEYS; i++) {
         if (slot == (int)used_slots[i]) return true;
@@ -256,7 +268,7 @@ static bool server_has_locks(int slot) {
 
 /* clang-format off */
 static bool server_remove(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("UNLINK"), key)) == 0; }
-static long long server_get_expiry(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PTTL"), key)); }
+static long long server_get_expiry(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PEXPIRETIME"), key)); }
 static kw_text server_update_name(kw_arena *arena, kw_text key) {
     (void)arena;
     return key;
@@ -304,6 +316,7 @@ static int lua_run_in_module(lua_State *state) {
                               .has_locks = server_has_locks,
                               .is_stable = server_is_stable,
                               .get_expiry = server_get_expiry,
+                              .set_expiry = server_set_expiry,
                               .unblock = server_unblock,
                               .check_memory = server_check_memory,
                               .obstacle = server_obstacle,
@@ -797,9 +810,16 @@ static void migrate(unsigned slot, unsigned target) {
     if (random_below(2)) world.known_owner[slot] = (uint8_t)target;
 }
 
+/* A key rarely expires between a last step and its repetition, unless that step is lost more often than others. */
+static bool loses_last_step(const struct message *message) {
+    return world.has_volatile_keys && world.fails_over && strstr(message->args.data, "apply") && fault_occurs(25);
+}
+
 static void advance_message(struct message *message) {
     if (message->stage == TO_NODE) {
         execute(message);
+    } else if (message->stage == REPLICATING && loses_last_step(message)) {
+        fail_over(message->shard, MAX_MESSAGES);
     } else if (message->stage == REPLICATING) {
         call_model("replicate", "u", message->shard);
         /* The home slot has no locks yet, so it can join the keys that were just copied. */
@@ -841,6 +861,16 @@ static uint64_t run_due_events(void) {
     return next_us;
 }
 
+/* The key expires while one of the transactions runs, or while that one is stalled or recovered. */
+static void add_volatile_key(const char *key) {
+    uint64_t at_us = world.clients[random_below(TRANSACTIONS)].start_us;
+    at_us += random_below(random_below(2) ? 20 * MS : 500 * MS);
+    struct kw_str lock_hash = {0};
+    kw_txn_append_lock_hash(&lock_hash, slot_of(key));
+    call_model("add_volatile_key", "ssu", key, lock_hash.data, (unsigned)(START_WALL_MS + at_us / MS));
+    kw_str_deinit(&lock_hash);
+}
+
 static void create_world(unsigned seed) {
     memset(&world, 0, sizeof(world));
     world.random = seed * 0x9e3779b97f4a7c15ULL;
@@ -874,6 +904,8 @@ static void create_world(unsigned seed) {
     for (size_t i = 0; i < TRANSACTIONS && !world.fails_over; i++) world.clients[i].start_us = after(5 * MS);
     for (unsigned shard = 0; shard < SHARDS; shard++) world.nodes[shard].process = ++world.processes;
     call_model("reset", "");
+    world.has_volatile_keys = seed % 17 % 2 == 1;
+    for (size_t i = 0; i < KEYS && world.has_volatile_keys; i++) add_volatile_key(keys[i]);
 }
 
 static void destroy_world(void) {
@@ -961,10 +993,10 @@ static void test_every_rule_is_needed(void **state) {
          "for i = 1, request[8] do locks[2 * i + 1], locks[2 * i + 2] = request[8 + i], id end return locks end",
          NONE},
         {"an aborted transaction never commits",
-         "if step == 'first' and (name == 'PTTL' or name == 'NOW') then return -2 end", NONE},
-        {"a tombstone stops a batch", "if step == 'begin' and name == 'PTTL' then return -2 end", NONE},
-        {"a tombstone stops a commit before the deadline", "if step == 'first' and name == 'PTTL' then return -2 end",
-         NONE},
+         "if step == 'first' and (name == 'PEXPIRETIME' or name == 'NOW') then return -2 end", NONE},
+        {"a tombstone stops a batch", "if step == 'begin' and name == 'PEXPIRETIME' then return -2 end", NONE},
+        {"a tombstone stops a commit before the deadline",
+         "if step == 'first' and name == 'PEXPIRETIME' then return -2 end", NONE},
         {"a takeover leaves a tombstone",
          "if step == 'resolve' and name == 'SET' and argument == 'GONE' then return 0 end", NONE},
         {"a tentative lock is confirmed", "if step == 'renew' and argument == 'protocol' then return 'hops2' end",
@@ -973,6 +1005,14 @@ static void test_every_rule_is_needed(void **state) {
         {"the record has the deferred writes",
          "if name == 'HSET' and argument == 'program' and request[3]:find('copies') and not value:find('EVAL') then "
          "return 1 end",
+         NONE},
+        {"a copied key does not expire", "if step == 'lock' and name == 'PERSIST' then return 1 end", NONE},
+        {"a key does not expire between hops", "if step ~= 'lock' and name == 'PERSIST' then return 1 end", NONE},
+        {"a release restores the expiry time", "if step == 'release' and name == 'PEXPIREAT' then return 1 end", NONE},
+        {"a recovery restores the expiry time", "if step == 'purge' and name == 'PEXPIREAT' then return 1 end", NONE},
+        {"the reply waits until the last step is replicated",
+         "if step == 'apply' and name == 'END' and value:find('OK') then local part = id .. request[8] .. request[9] "
+         "memory[part] = memory[part] or value return memory[part] end",
          NONE},
         {"a batch is canceled only if it cannot have run", "", CANCELED_LATE},
         {"the home slot is released first", "", HOME_RELEASED_LAST},

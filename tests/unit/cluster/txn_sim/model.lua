@@ -1,15 +1,23 @@
 -- The nodes of test_txn_sim.c, and its checker. The nodes run the real steps on a small model of Redis.
 --
 -- Each shard has a log of the steps that its replica does not have yet. A failover undoes some of them.
+-- A key expires when a step uses it, or when the checker runs. Time stands still within a step.
 -- The test supplies the globals slot_of(), shard_of(), now_ms() and run_in_module().
 
 local model = {}
 
 local data, versions, backlogs, watches, txns
+local expiries -- the expiry time of each key that has one now
+local lifetimes -- the expiry time with which a key was created; no transaction changes it
+local expired -- the last value of each key that has expired
+local step_violation -- the first one that a step has caused
 local packed -- the values that cmsgpack.pack() has returned a handle for
 local scripts = {}
 local shard, undo -- of the running step
 local fatal, has_died -- the write that kills its node, and whether the running step has made it
+
+-- A key with an expiry time starts with this value, so a reply shows whether the key had expired.
+local VOLATILE = '    '
 
 local function copy(value)
   if type(value) ~= 'table' then
@@ -24,13 +32,21 @@ end
 
 -- Commands --------------------------------------------------------------------------------------------------------
 
-local function store(key, value)
-  data[key], versions[key] = value, (versions[key] or 0) + 1
+local function store(map, key, value)
+  map[key] = value
+  if map == data then
+    versions[key] = (versions[key] or 0) + 1
+  end
+end
+
+-- Changes `data`, `expiries` or `expired` in a way that a failover can undo.
+local function change(map, key, value)
+  undo[#undo + 1] = { map = map, key = key, value = map[key] }
+  store(map, key, value)
 end
 
 local function write(key, value)
-  undo[#undo + 1] = { key = key, value = data[key] }
-  store(key, value)
+  change(data, key, value)
 end
 
 local function write_field(key, field, value)
@@ -47,8 +63,16 @@ end
 local function delete(key)
   if data[key] then
     write(key, nil)
+    change(expiries, key, nil)
   end
   return 0
+end
+
+local function expire_if_due(key)
+  if expiries[key] and expiries[key] < now_ms() then
+    change(expired, key, data[key])
+    delete(key)
+  end
 end
 
 local function parse_array(resp)
@@ -88,6 +112,7 @@ local function try(name, ...)
   if shard_of(slot_of(key)) ~= shard then
     return { err = 'ERR Script attempted to access a non local key in a cluster node' }
   end
+  expire_if_due(key)
   return keyed[name](...)
 end
 
@@ -125,13 +150,26 @@ function keyed.DUMP(key)
   return data[key] and 'dump:' .. (#data[key] % 8 == 2 and string.rep(' ', 10000) or data[key]) or false
 end
 
-function keyed.RESTORE(key, _, payload)
+function keyed.RESTORE(key, ttl, payload, _, is_absolute)
   write(key, string.match(payload, '^dump:(.*)'))
+  if ttl ~= '0' then
+    keyed.PEXPIREAT(key, is_absolute and ttl or now_ms() + ttl)
+  end
   return false
 end
 
-function keyed.PTTL(key)
-  return data[key] and -1 or -2
+function keyed.PEXPIRETIME(key)
+  return expiries[key] or data[key] and -1 or -2
+end
+
+function keyed.PEXPIREAT(key, at_ms)
+  change(expiries, key, data[key] and tonumber(at_ms))
+  return 1
+end
+
+function keyed.PERSIST(key)
+  change(expiries, key, nil)
+  return 1
 end
 
 function keyed.HGETALL(key)
@@ -152,7 +190,7 @@ end
 
 -- The server functions of the module's steps -----------------------------------------------------------------------
 
-local request, intercept
+local request, intercept, memory
 
 function _G.server_call(name, key, argument, ...)
   local value = name == 'HGET' and read_field(key, argument) or name == 'HSET' and (...)
@@ -165,10 +203,11 @@ end
 
 -- Breaks a rule of the module's steps. If `code` returns a value, that replaces the reply of a call, which does not run.
 -- `argument` is the call's second one, and `value` is the field's value in an HGET or an HSET. Before a step, `code`
--- runs with the name START, and can change the request.
+-- runs with the name START, and can change the request. After it, `code` runs with the name END and the reply in
+-- `value`, which it can replace. It can keep state in `memory`.
 function model.intercept(code)
   intercept = assert(loadstring([[
-    local request, name, key, argument, value = ...
+    local request, name, key, argument, value, memory = ...
     local step, id, is_lock = request[1], request[2], name == 'HGET' and key:find('locks$')
     local is_foreign = is_lock and value and not value:find(id, 1, true)
   ]] .. code))
@@ -223,6 +262,22 @@ end
 function model.reset()
   data, versions, watches, packed, txns = {}, {}, {}, {}, {}
   backlogs, fatal = { [0] = {}, {}, {} }, nil
+  expiries, lifetimes, expired, memory, step_violation = {}, {}, {}, {}, nil
+end
+
+function model.add_volatile_key(key, lock_hash, at_ms)
+  data[key], expiries[key], lifetimes[key] = VOLATILE, at_ms, { at_ms = at_ms, lock_hash = lock_hash }
+end
+
+-- Between steps, either a key or its lock has the exact expiry time. So a failover cannot lose that time either.
+local function check_expiry_times()
+  for key, lifetime in pairs(lifetimes) do
+    local suspended = string.match(read_field(lifetime.lock_hash, key) or '', '@(%d+)$')
+    local expected = not expired[key] and lifetime.at_ms or nil
+    if (expiries[key] or data[key] and tonumber(suspended)) ~= expected then
+      return 'the step ' .. request[1] .. ' has changed the expiry time of ' .. key
+    end
+  end
 end
 
 -- Appending `value` to the key now kills its node.
@@ -245,7 +300,8 @@ function model.run(target, sha1, args, command)
   if undo[1] then
     table.insert(backlogs[shard], undo)
   end
-  return reply, undo[1] ~= nil
+  step_violation = step_violation or check_expiry_times()
+  return intercept(request, 'END', nil, nil, reply, memory) or reply, undo[1] ~= nil
 end
 
 function model.replicate(target)
@@ -257,7 +313,7 @@ function model.fail_over(target, lost_steps)
   local backlog = backlogs[target]
   for step = #backlog, math.max(#backlog - lost_steps + 1, 1), -1 do
     for i = #backlog[step], 1, -1 do
-      store(backlog[step][i].key, backlog[step][i].value)
+      store(backlog[step][i].map, backlog[step][i].key, backlog[step][i].value)
     end
   end
   backlogs[target] = {}
@@ -295,7 +351,15 @@ end
 -- The checker -----------------------------------------------------------------------------------------------------
 --
 -- Transaction N appends "N " to its first key, then to its second key, and then to the first one again. If its second
--- call fails because of a deadlock, it appends "-N " instead. So each value is the history of its key.
+-- call fails because of a deadlock, it appends "-N " instead. So each value is the history of its key. If the
+-- key has expired, its history starts with the value that it had then.
+
+local histories
+
+local function with_expired_part(key, value)
+  local had_expired = value and expired[key] and not string.find(value, '^' .. VOLATILE)
+  return had_expired and expired[key] .. value or value
+end
 
 local function history_of(value)
   local history = {}
@@ -342,8 +406,8 @@ local function is_serializable()
       successors[before][after] = precedes(txn, later) or nil
     end
   end
-  for key, value in pairs(data) do
-    local history = string.find(key, '^keyway:') and {} or history_of(value)
+  for _, value in pairs(histories) do
+    local history = history_of(value)
     for i = 2, #history do
       local before, after = math.abs(history[i - 1]), math.abs(history[i])
       successors[before][after] = before ~= after or nil
@@ -361,7 +425,7 @@ end
 local function check_read(read)
   local first, second = string.match(read.reply, '^%*2\r\n%$%d+\r\n(.-)\r\n%$%d+\r\n(.-)\r\n$')
   first = first or string.match(read.reply, '^%$%d+\r\n(.-)\r\n$')
-  local values = { [read.first] = first, [read.second] = second }
+  local values = { [read.first] = with_expired_part(read.first, first), [read.second] = with_expired_part(read.second, second) }
   for number, txn in ipairs(txns) do
     if txn.writes and values[txn.first] and count(values[txn.first], number) + count(values[txn.first], -number) == 1 then
       return 'a read saw only the first write of transaction ' .. number
@@ -375,13 +439,24 @@ local function check_read(read)
   end
 end
 
+-- Returns true if the key has had a value of this length that ends with the pattern, or if the length is unknown.
+local function has_had(key, length, pattern)
+  local function matches(value)
+    return value and #value >= tonumber(length) and string.find(string.sub(value, 1, length), pattern .. '$')
+  end
+  return not length or matches(data[key]) or matches(expired[key])
+end
+
 local function check_write(number, txn)
-  local ran, code = has_run(data, number, txn), string.match(txn.reply, '^%-(%u+)')
-  -- The reply to the last write is the length of the first key's history.
+  local ran, code = has_run(histories, number, txn), string.match(txn.reply, '^%-(%u+)')
+  -- The reply to the last write is the length of the first key's value.
   local length = string.match(txn.reply, '^:(%d+)') or string.match(txn.reply, '^%*4\r\n:%d+\r\n:%d+\r\n:(%d+)')
+  local second_length = string.match(txn.reply, '^%*4\r\n:%d+\r\n:(%d+)')
   if ran == nil then
     return 'transaction ' .. number .. ' ran in part or more than once'
-  elseif ran and length and not string.find(string.sub(data[txn.first], 1, length), number .. ' %-?' .. number .. ' $') then
+  elseif count(expired[txn.first], number) + count(expired[txn.first], -number) == 1 then
+    return 'a key expired in the middle of transaction ' .. number
+  elseif ran and not (has_had(txn.first, length, number .. ' %-?' .. number .. ' ') and has_had(txn.second, second_length, number .. ' ')) then
     return 'transaction ' .. number .. ' got the wrong reply ' .. txn.reply
   elseif ran and code and code ~= 'INDOUBT' then
     return 'transaction ' .. number .. ' ran despite the reply ' .. txn.reply
@@ -405,8 +480,17 @@ end
 
 -- Returns the first violation, or nil.
 function model.check()
-  for key in pairs(data) do
-    if string.find(key, '^keyway:') and not string.find(key, '}ended:') then
+  if step_violation then
+    return step_violation
+  end
+  for key in pairs(lifetimes) do
+    expire_if_due(key)
+  end
+  histories = copy(expired)
+  for key, value in pairs(data) do
+    if not string.find(key, '^keyway:') then
+      histories[key] = with_expired_part(key, value)
+    elseif not string.find(key, '}ended:') then
       return key .. ' was left behind'
     end
   end
