@@ -9,12 +9,14 @@ import meta_harness
 
 ROOT = os.path.join(harness.REPO, "build-baseline")
 WITHOUT_IN_SYNC_SETS = ("997cb7a", "215912fe")
+WITH_META_SECRET = ("e99e8600",)
 
 
 def meta_directives(bin_dir=None):
-    """Returns the directives for the metadata node in `bin_dir`. Every baseline has the old name of 'meta-secret'."""
-    is_baseline = (bin_dir or harness.bin_path("")).startswith(ROOT)
-    return {**meta_harness.LONG_TIMEOUTS, **({"meta-secret": None, "secret": meta_harness.SECRET} if is_baseline else {})}
+    """Returns the directives for the metadata node in `bin_dir`. Most baselines have the old name of 'meta-secret'."""
+    bin_dir = bin_dir or harness.bin_path("")
+    has_old_name = bin_dir.startswith(ROOT) and not any(commit in bin_dir for commit in WITH_META_SECRET)
+    return {**meta_harness.LONG_TIMEOUTS, **({"meta-secret": None, "secret": meta_harness.SECRET} if has_old_name else {})}
 
 
 def attach(meta, cluster):

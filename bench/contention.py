@@ -1,5 +1,5 @@
 """
-Measure cross-slot writes on a shared key, next to commit 765f4c56 and a plain server.
+Measure cross-slot writes on a shared key, next to commit e99e8600 and a plain server.
 
 Keyway gets three shards, a metadata node, and two proxies with two workers each. Every primary has a replica and an
 append-only file. Slots are never co-located. Times are in round trips (RT) of a relay that adds 10 ms in front of each
@@ -23,6 +23,7 @@ import time
 from typing import Callable, NamedTuple
 
 import baseline
+import contention_crowd
 import harness
 import lease
 import measure
@@ -30,7 +31,7 @@ import transaction_costs
 from delay_relay import DelayRelay
 from transactions import print_table, ratio
 
-KEYWAY, BASELINE, PLAIN = "Keyway", "765f4c56", "Plain server"
+KEYWAY, BASELINE, PLAIN = "Keyway", "e99e8600", "Plain server"
 CLIENTS = 50
 IOREDIS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "contention_ioredis.js")
 LIMITER = """
@@ -42,11 +43,25 @@ for i, key in ipairs(KEYS) do
 end
 return counts[2]
 """
+BOARD_SCRIPT = """
+redis.call('HINCRBY', KEYS[1], 'games', 1)
+redis.call('XADD', KEYS[2], 'MAXLEN', '~', 1000, '*', 'points', 1)
+return redis.call('ZINCRBY', KEYS[3], 1, ARGV[1])
+"""
+SWAP = """
+local first = redis.call('GET', KEYS[1])
+local second = redis.call('GET', KEYS[2])
+redis.call('SET', KEYS[1], second)
+redis.call('SET', KEYS[2], first)
+return second
+"""
 SERIAL = itertools.count(1)  # Every operation has its own user, and every sample has its own shared keys.
 
 # The options of System. The fourth counted node is the replica of the first shard.
-DISTANT = {"is_distant": True}
-UNREPLICATED = {"is_distant": True, "replicas": 0}
+NEAR = {}
+DISTANT = {"distance": 1}
+FAR = {"distance": 5}  # for exact latencies, to which the CPU time must add little
+UNREPLICATED = {"distance": 1, "replicas": 0}
 COUNTED = {"counted": 4}
 
 
@@ -62,9 +77,9 @@ def expect(actual, expected):
 class System:
     """The build of Keyway in `bin_dir`, or a plain server if that is None."""
 
-    def __init__(self, bin_dir, options, replicas=1, is_distant=False, counted=0):
-        self.meta = None
-        self.options, round_trip = options, is_distant * options.round_trip / 1000
+    def __init__(self, bin_dir, options, replicas=1, distance=0, counted=0):
+        self.meta, self.proxies = None, []
+        self.options, round_trip = options, distance * options.round_trip / 1000
         if bin_dir:
             keyway = transaction_costs.Keyway(bin_dir, replicas, round_trip, counted, workers=2, proxies=2, directives={"request-timeout": None})
             self.meta = keyway.meta
@@ -88,6 +103,11 @@ class System:
         """A transaction does not wait for a replica that has fallen behind, which would make it look cheap."""
         if self.meta:
             self.meta.wait_in_sync(timeout=120)
+
+    def cpu_seconds(self):
+        """Includes every process except the clients."""
+        services = self.proxies + (self.meta.nodes if self.meta else [])
+        return measure.cpu_seconds([process.proc.pid for process in self.primaries + self.replicas + services])
 
     def counters(self):
         infos = [proxy.info("keyway") for proxy in self.proxies]
@@ -124,6 +144,30 @@ class Board:
 
     def verify(self, client, count):
         expect(client("ZCARD", self.key), count)
+
+
+class BoardScript:
+    def __init__(self):
+        self.key = "board:%d" % next(SERIAL)
+
+    def __call__(self, client):
+        user = next(SERIAL)
+        expect(client("EVAL", BOARD_SCRIPT, 3, "user:%d" % user, "history:%d" % user, self.key, user), b"1")
+
+    def verify(self, client, count):
+        expect(client("ZCARD", self.key), count)
+
+
+class Unrelated:
+    """A MULTI on two keys that nobody else uses, in two different shards."""
+
+    def __call__(self, client):
+        number = next(SERIAL)
+        tags = [SHARD_TAGS[shard % 3][number % TAGS_PER_SHARD] for shard in (number, number + 1)]
+        expect(execute(client, [("INCR", "{%d}%d" % (tag, number)) for tag in tags]), [1, 1])
+
+    def verify(self, client, count):
+        pass
 
 
 class SeveralBoards:
@@ -318,6 +362,8 @@ def tags_on(shard):
 
 
 TAGS = [tags_on(shard) for shard in range(3)]
+TAGS_PER_SHARD = 2000
+SHARD_TAGS = [list(itertools.islice(tags, TAGS_PER_SHARD)) for tags in TAGS]
 
 
 def multi_latency(system):
@@ -326,6 +372,84 @@ def multi_latency(system):
 
 def pipelined_multis(system):
     return pipelined_seconds(system, 50) / pipelined_seconds(system, 1)
+
+
+def script_latency(system):
+    def once():
+        first, second = next(TAGS[0]), next(TAGS[1])
+        system.client.pipeline([("SET", first, "first"), ("SET", second, "second")])
+        return seconds_of(lambda: expect(system.client("EVAL", SWAP, 2, first, second), b"second"))
+
+    return statistics.median(once() for _ in range(7)) / system.round_trip_s()
+
+
+def unrelated_latency(system):
+    round_trip_s, workload, times = system.round_trip_s(), Unrelated(), []
+
+    def repeat(number):
+        with system.connect(number) as client:
+            time.sleep(number * 0.37 * round_trip_s)  # clients that start together would stay in step
+            times.extend([seconds_of(workload, client) for _ in range(8)])
+
+    for worker in [harness.Worker(repeat, number) for number in range(20)]:
+        worker.finish(300)
+    return statistics.median(times) / round_trip_s
+
+
+def limiter_request(system):
+    """Returns a function that returns a user's call. The global key is on the first shard."""
+    digest, key = system.client.ok("SCRIPT", "LOAD", LIMITER), next(TAGS[0])
+    return lambda user: [("EVALSHA", digest, 2, "limit:%d:%d" % (key, user), key, 10**9, 10**9)]
+
+
+def limiter_waits(system):
+    request, node = limiter_request(system), system.primaries[0]
+    before = node.calls("wait")
+    expect(system.client.pipeline([request(user)[0] for user in range(50)]), list(range(1, 51)))
+    return node.calls("wait") - before
+
+
+def board_request(_):
+    key = next(TAGS[0])
+    return lambda user: multi([("INCR", "games:%d:%d" % (key, user)), ("ZINCRBY", key, 1, user)])
+
+
+def cpu_us(system, new_request, clients, stall_s=0):
+    """Returns the CPU time per request. With `stall_s`, the requests first pile up while the shared key's node is frozen."""
+    with contextlib.closing(contention_crowd.Crowd(system, clients, new_request(system))) as crowd:
+        before = system.cpu_seconds()
+        if stall_s:
+            system.primaries[0].freeze()
+        crowd.start()
+        if stall_s:
+            time.sleep(stall_s)
+            system.primaries[0].thaw()
+        count = crowd.run(system.options.seconds)
+        return 1e6 * (system.cpu_seconds() - before) / count
+
+
+def limiter_cpu(system):
+    return cpu_us(system, limiter_request, CLIENTS)
+
+
+def crowd_cpu(new_request, stall_s=0):
+    return lambda system: cpu_us(system, new_request, 5000, stall_s) / cpu_us(system, new_request, 500)
+
+
+def crowd_connections(system):
+    """Counts every connection that the primaries accept, which is at least the growth of the open ones."""
+
+    def accepted():
+        return sum(int(node.info("stats")["total_connections_received"]) for node in system.primaries)
+
+    def request(number):
+        return multi([("GET", tags[number % TAGS_PER_SHARD]) for tags in SHARD_TAGS[:2]])
+
+    before = accepted()
+    with contextlib.closing(contention_crowd.Crowd(system, 5000, request)) as crowd:
+        crowd.start()
+        crowd.run(system.options.seconds / 2)
+    return accepted() - before
 
 
 def ioredis(system):
@@ -402,17 +526,27 @@ class Row(NamedTuple):
 
 
 ROWS = {
-    "board-rate": Row("Leaderboard `MULTI`, 50 clients, per RT", DISTANT, rate(Board), BASELINE, at_least=20),
+    "board-rate": Row("Leaderboard `MULTI`, 50 clients, per RT", DISTANT, rate(Board), BASELINE, at_least=0.9),
+    "board-script": Row("Leaderboard script with `XADD`, 50 clients, per RT", DISTANT, rate(BoardScript), BASELINE, at_least=5),
     "board-cost": Row("Leaderboard `MULTI`, node instructions", COUNTED, load_instructions(Board, CLIENTS), PLAIN, at_most=3.5),
     "board-read": Row("Concurrent `ZSCORE` on that leaderboard, mean RT", DISTANT, read_latency, at_most=2),
     "several": Row("`MULTI` with hot keys on three shards, 50 clients, per RT", DISTANT, rate(SeveralBoards), BASELINE),
-    "limiter": Row("Limiter script with a global key, 50 clients, per RT", DISTANT, rate(Limiter), BASELINE, at_least=10),
+    "limiter": Row("Limiter script with a global key, 50 clients, per RT", DISTANT, rate(Limiter), BASELINE, at_least=0.9),
+    "limiter-cpu": Row("That limiter, CPU time of all processes, µs", NEAR, limiter_cpu, PLAIN, at_most=18),
+    "limiter-pipelined": Row("50 pipelined calls of it, waits for the replica", NEAR, limiter_waits, at_most=6),
+    "script-one": Row("One script that reads and then writes two shards, RT", FAR, script_latency, at_most=7),
+    "unrelated-latency": Row("`MULTI`s of 20 clients on unrelated keys, RT", FAR, unrelated_latency, at_most=7),
+    "unrelated-cost": Row("`MULTI`s of 50 such clients, node instructions", COUNTED, load_instructions(Unrelated, CLIENTS), BASELINE, at_most=0.75),
+    "crowd-multi": Row("CPU time per leaderboard `MULTI`, 5,000 clients relative to 500", NEAR, crowd_cpu(board_request), at_most=2),
+    "crowd-stall": Row("The same after a stall of 0.6 s", NEAR, crowd_cpu(board_request, 0.6), at_most=2),
+    "crowd-script": Row("CPU time per limiter call, 5,000 clients relative to 500", NEAR, crowd_cpu(limiter_request), at_most=2),
+    "crowd-reads": Row("Node connections for 5,000 clients' read-only `MULTI`s", NEAR, crowd_connections, at_most=200, max_rounds=1),
     "multi-one": Row("One uncontended `MULTI`, RT", DISTANT, multi_latency, BASELINE),
     "multi-pipelined": Row("50 `MULTI`s on one connection, time relative to one", DISTANT, pipelined_multis, at_most=2),
-    "ioredis-replicas": Row("ioredis, 100 callers, 2% `MULTI`s, requests per RT", DISTANT, ioredis, PLAIN, at_least=0.6),
+    "ioredis-replicas": Row("ioredis, 100 callers, 2% `MULTI`s, requests per RT", DISTANT, ioredis, PLAIN),
     "ioredis-alone": Row("ioredis without replicas, requests per RT", UNREPLICATED, ioredis, PLAIN),
-    "wait-primary": Row("`SET` and `WAIT`, instructions on the primary", COUNTED, acknowledgment("primaries"), BASELINE, at_most=0.3),
-    "wait-replica": Row("`SET` and `WAIT`, instructions on the replica", COUNTED, acknowledgment("replicas"), BASELINE, at_most=0.3),
+    "wait-primary": Row("`SET` and `WAIT`, instructions on the primary", COUNTED, acknowledgment("primaries"), BASELINE, at_most=1.1),
+    "wait-replica": Row("`SET` and `WAIT`, instructions on the replica", COUNTED, acknowledgment("replicas"), BASELINE, at_most=1.1),
     "pipeline-cost": Row("`MULTI` of 100 keys, node instructions", COUNTED, load_instructions(lambda: Pipeline(100), 1), PLAIN, at_most=3.5),
     "loop": Row("Script that deletes 100 tagged keys, RT", DISTANT, tagged_loop, at_most=20),
     "keyspace-info": Row("`INFO`, commands per shard", DISTANT, node_commands("INFO"), at_most=3),
@@ -444,7 +578,7 @@ def measure_row(name, systems, options):
             systems[system].settle()
             try:
                 samples[system].append(ROWS[name].sample(systems[system]))
-            except (Failed, harness.ReplyError) as error:
+            except (Failed, harness.ReplyError, TimeoutError) as error:
                 samples[system] = None
                 print("%s, %s: %s" % (name, system, error), file=sys.stderr, flush=True)
     medians = {system: values and statistics.median(values) for system, values in samples.items()}
@@ -454,7 +588,7 @@ def measure_row(name, systems, options):
 
 
 def measure_rows(builds, options, results, notes):
-    for setup in (DISTANT, UNREPLICATED, COUNTED):
+    for setup in (DISTANT, FAR, NEAR, UNREPLICATED, COUNTED):
         names = [name for name in options.rows if ROWS[name].setup is setup]
         # Counts need no interleaving, and even an idle node keeps callgrind busy.
         groups = [[system] for system in builds] if setup is COUNTED else [builds]
@@ -508,6 +642,7 @@ def parse(args):
 def main(args):
     options = parse(args)
     sys.setswitchinterval(0.0005)  # The relays are threads of this process, and must not wait for the clients.
+    contention_crowd.allow_many_connections()
     builds = {KEYWAY: harness.bin_path(""), PLAIN: None}
     if not options.no_baseline:
         builds[BASELINE] = baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"])

@@ -118,10 +118,10 @@ class Bench(unittest.TestCase):
         self.assertNothingLeft()
         self.assertEqual(done.stderr, "")
         rows = table_rows(done.stdout, "Shared keys")
-        self.assertEqual(len(rows), 7)
+        self.assertEqual(len(rows), 9)
         for row in rows.values():
             self.assertRegex(row["Keyway"] + " " + row["Plain server"], r"^[\d.,]+ [\d.,]+$")
-        self.assertEqual((rows["limiter"]["Target"], rows["limiter"]["Verdict"]), ("≥ 10 ×", "unknown"))
+        self.assertEqual((rows["limiter"]["Target"], rows["limiter"]["Verdict"]), ("≥ 0.9 ×", "unknown"))
         self.assertIn(rows["loop"]["Verdict"], ("met", "**missed**"))
 
     def test_interrupt_keeps_completed_rounds(self):
