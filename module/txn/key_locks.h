@@ -12,6 +12,8 @@
 extern int kw_locked_slots; /* how many slots have a lock hash; only locked_slot_index.c changes it */
 
 rm_key_event_fn kw_locks_on_key_event;
+/* Takes the place of that event after a step has set or deleted fields. `pairs` alternates them with their values. */
+void kw_locks_on_step_write(rm_context *context, const char *event, rm_string *key, kw_list pairs);
 /* Requests a check of every known lock hash, because keys may have disappeared without a keyspace event. */
 void kw_locks_invalidate(void);
 /* Runs the requested check, if any. Call it only from a server event between commands. */
@@ -36,8 +38,9 @@ typedef struct {
 } kw_key_use;
 
 /*
- * Returns true if a transaction is copying a large value in this slot, and no lock there conflicts with the use. Such
- * locks last for seconds. Inside a script, it knows only the locks that it has read before the script.
+ * Returns true if the slot's locks are known not to conflict with the use. It finds that out in two cases that can last
+ * for seconds: only transaction records are locked, or a large value is being copied. Inside a script, it knows only
+ * the locks that it has read before the script.
  */
 bool kw_locks_tolerate(int slot, kw_text key, kw_key_use use);
 /* Returns how long the slot has had locks without interruption. The slot must have locks. */

@@ -31,12 +31,16 @@ struct listing {
     bool is_copying;
 };
 
+/* What a lock hash protects. A transaction's record and the marks of a parked one protect no client's key. */
+typedef enum { SCOPE_UNKNOWN, SCOPE_RECORDS, SCOPE_KEYS } lock_scope;
+
 typedef struct {
     rm_string *name; /* NULL if the slot has no locks */
     uint64_t created_us;
-    uint64_t last_change;    /* a value of change_count */
-    bool may_expire;         /* the hash is not known to be free of an expiry time */
-    bool is_parked;          /* it had KW_PARKED_LOCK when it was last verified */
+    uint64_t last_change; /* a value of change_count */
+    bool may_expire;      /* the hash is not known to be free of an expiry time */
+    bool is_parked;       /* it had KW_PARKED_LOCK when it was last verified */
+    lock_scope scope;
     struct listing *listing; /* owned, or NULL */
 } lock_hash;
 
@@ -118,8 +122,32 @@ int kw_locks_on_key_event(rm_context *context, int type, const char *event, rm_s
     }
     if (!hash->name) add_hash(slot, name);
     hash->last_change = ++change_count;
+    hash->scope = SCOPE_UNKNOWN;
     if (!(type & RM_ON_HASH)) hash->may_expire = needs_verification = true;
     return RM_OK;
+}
+
+static bool protects_key(kw_text field) {
+    if (kw_text_skip(&field, KW_PARKED_LOCK)) return false;
+    if (!kw_text_skip(&field, RECORD_PREFIX) || field.length < KW_SLOT_TAG_LEN) return true;
+    field = kw_text_from(field, KW_SLOT_TAG_LEN);
+    return !kw_text_skip(&field, "}txn:");
+}
+
+/*
+ * The scope must survive the records that come and go. A script can be accepted, wait for the end of a pause, and run
+ * after a step has released a record. The filter cannot read the hash then, and would reject the script's calls.
+ */
+void kw_locks_on_step_write(rm_context *context, const char *event, rm_string *key, kw_list pairs) {
+    kw_text name = kw_text_of(key);
+    if (!is_lock_hash(name)) return;
+    lock_hash *hash = &hashes[kw_text_slot(name)];
+    lock_scope scope = hash->name ? hash->scope : SCOPE_RECORDS;
+    if (hash->name && !kw_text_equals(kw_text_of(hash->name), name)) scope = SCOPE_UNKNOWN;
+    for (size_t i = 0; i < pairs.count && scope != SCOPE_UNKNOWN; i += 2)
+        if (protects_key(pairs.items[i])) scope = SCOPE_UNKNOWN;
+    kw_locks_on_key_event(context, RM_ON_HASH, event, key);
+    hash->scope = scope;
 }
 
 /* Returns NULL if the key is missing or is not a hash. */
@@ -205,15 +233,37 @@ static const struct listing *list_locks(int slot) {
     return hash->listing;
 }
 
+static void widen_scope(rm_key *hash, rm_string *field, rm_string *value, void *scope) {
+    (void)hash, (void)value;
+    if (protects_key(kw_text_of(field))) *(lock_scope *)scope = SCOPE_KEYS;
+}
+
+/* A record stays in a shared key's slot until its other shards have responded, and must not stop scripts there. */
+static bool has_only_records(int slot) {
+    lock_hash *hash = &hashes[slot];
+    bool must_read = hash->scope == SCOPE_UNKNOWN && !hash->may_expire && !kw_server_is_in_script();
+    rm_key *key = must_read ? open_hash(hash->name) : NULL;
+    if (key) {
+        rm_cursor *cursor = rm.ScanCursorCreate();
+        hash->scope = SCOPE_RECORDS;
+        while (hash->scope == SCOPE_RECORDS && rm.ScanKey(key, cursor, widen_scope, &hash->scope)) continue;
+        rm.ScanCursorDestroy(cursor);
+        rm.CloseKey(key);
+    }
+    return hash->scope == SCOPE_RECORDS;
+}
+
 static kw_text extent_of(kw_text key, kw_key_use use) {
     if (use.spans_tag) kw_slot_hash_tag(key.bytes, key.length, &key.bytes, &key.length);
     return key;
 }
 
 bool kw_locks_tolerate(int slot, kw_text key, kw_key_use use) {
-    const struct listing *listing = kw_locks_transaction_hash(slot).length ? list_locks(slot) : NULL;
     kw_text rest = key;
-    if (!listing || !listing->is_copying || kw_text_skip(&rest, RECORD_PREFIX)) return false;
+    if (!kw_locks_transaction_hash(slot).length || kw_text_skip(&rest, RECORD_PREFIX)) return false;
+    if (has_only_records(slot)) return true;
+    const struct listing *listing = list_locks(slot);
+    if (!listing || !listing->is_copying) return false;
     kw_list pairs = kw_buffer_list(&listing->pairs);
     for (size_t i = 0; i < pairs.count; i += 2) {
         if (!kw_text_equals(extent_of(pairs.items[i], use), extent_of(key, use))) continue;

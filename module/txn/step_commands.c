@@ -221,7 +221,7 @@ static bool set_fields(kw_text hash, kw_list pairs) {
         rm.Replicate(current.context, deletes ? "HDEL" : "HSET", "sv", opened.name, args, count);
         rm.SignalModifiedKey(current.context, opened.name);
         bool is_gone = rm.KeyType(opened.key) == RM_TYPE_EMPTY;
-        kw_locks_on_key_event(current.context, RM_ON_HASH, is_gone ? "del" : deletes ? "hdel" : "hset", opened.name);
+        kw_locks_on_step_write(current.context, is_gone ? "del" : deletes ? "hdel" : "hset", opened.name, pairs);
     }
     free_strings(args, count);
     close_named(opened);

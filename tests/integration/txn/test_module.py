@@ -166,6 +166,21 @@ class Filter(ModuleTest):
                         ("MIGRATE", "127.0.0.1", 1, self.b, 0, 1), ("MIGRATE", "127.0.0.1", 1, "", 0, 1, "KEYS", self.b)):  # fmt: skip
             self.assertRejected(self.admin(*command))
 
+    def test_a_transaction_record_stops_no_script(self):
+        tag = next(tag for tag in ("{%04d}" % n for n in range(100)) if self.c("EXISTS", tag) == 0)  # as long as Keyway's own
+        key, record = tag + "board", "keyway:%stxn:1" % tag
+        for field in (record, "keyway:{parked}", "keyway:{parked}1"):
+            engine(self.c, "HSET", lock_hash(key), field, "1")
+        self.assertEqual(self.c("EVAL", CALL, 1, key, "INCR", key), 1)
+        self.assertError(self.c("EVAL", CALL, 1, key, "DEL", record), "^LOCKED ")
+        self.assertRejected(self.admin("MIGRATE", "127.0.0.1", 1, key, 0, 1))
+        for locked in (tag + "other", "keyway:%schannels" % tag):
+            lock(self.c, locked)
+            self.assertRejected(self.c("EVAL_RO", CALL, 1, key, "GET", key))
+            unlock(self.c, locked)
+            self.assertEqual(self.c("EVAL_RO", CALL, 1, key, "GET", key), b"1")
+        engine(self.c, "DEL", lock_hash(key))
+
     def test_keys_that_only_a_key_specification_describes(self):
         if self.admin("COMMAND", "INFO", "MSETEX") == [None]:
             self.skipTest("the server has no MSETEX")
