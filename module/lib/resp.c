@@ -108,3 +108,11 @@ kw_text kw_error_about(kw_arena *arena, kw_text before, kw_text name, kw_text af
     for (size_t i = 0; i < name.length; i++) line[i] = strchr("\r\n", name.bytes[i]) ? ' ' : name.bytes[i];
     return kw_arena_join(arena, KW_LIST(before, {line, name.length}, after));
 }
+
+kw_text kw_reply_field(kw_text reply, const char *name) {
+    kw_text key, value;
+    (void)kw_text_read_token(&reply, &(kw_token){0});
+    while (kw_text_read_reply(&reply, &key) && kw_text_read_reply(&reply, &value))
+        if (kw_text_is(kw_reply_string(key), name)) return value;
+    return KW_TEXT("");
+}

@@ -26,6 +26,7 @@ kw_token kw_reply_head(kw_text reply);
 kw_text kw_reply_string(kw_text reply);
 kw_list kw_reply_elements(kw_arena *arena, kw_text reply); /* an array's replies */
 kw_list kw_reply_strings(kw_arena *arena, kw_text reply);  /* the contents of an array of bulk strings */
+kw_text kw_reply_field(kw_text reply, const char *name);   /* the reply after `name` in a map or a list of pairs */
 
 /* These append RESP: a line such as "*3\r\n", a bulk string, or an array of bulk strings. */
 void kw_buffer_header(kw_buffer *buffer, char type, long long number);

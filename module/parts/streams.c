@@ -51,25 +51,17 @@ static kw_list list_groups(kw_part *part, const kw_value *value) {
     return kw_part_elements(part, LIST(TEXT("XINFO"), TEXT("GROUPS"), value->name));
 }
 
-/* Returns the reply that follows this name in a description, or an empty text. */
-static kw_text field_of(kw_text description, const char *name) {
-    kw_text key, reply;
-    (void)kw_text_read_token(&description, &(kw_token){0});
-    while (kw_text_read_reply(&description, &key) && kw_text_read_reply(&description, &reply))
-        if (kw_text_is(kw_reply_string(key), name)) return reply;
-    return TEXT("");
-}
-
 /* Returns a field as an argument. A null is "-1". */
 static kw_text argument_of(kw_text description, const char *name) {
-    return kw_reply_head(field_of(description, name)).text;
+    return kw_reply_head(kw_reply_field(description, name)).text;
 }
 
 /* No command sets the state of idempotent producers, and XSETID rejects a deleted ID above the last one. */
 bool kw_stream_needs_dump(kw_part *part, kw_text name) {
     kw_text stream = describe(part, name);
-    return kw_reply_head(field_of(stream, "iids-tracked")).integer > 0 ||
-           precedes(id_of(field_of(stream, "last-generated-id")), id_of(field_of(stream, "max-deleted-entry-id")));
+    return kw_reply_head(kw_reply_field(stream, "iids-tracked")).integer > 0 ||
+           precedes(id_of(kw_reply_field(stream, "last-generated-id")),
+                    id_of(kw_reply_field(stream, "max-deleted-entry-id")));
 }
 
 /* ---- Groups */
@@ -122,7 +114,7 @@ static void compare_pending(kw_part *part, const kw_value *value, group_state *g
 
 /* Unlike XDEL, trimming does not raise the highest deleted ID, which XSETID cannot reset to 0-0. */
 static void delete_entries(kw_part *part, kw_value *value, kw_text description, kw_list ids) {
-    kw_list first = kw_reply_elements(part->arena, field_of(description, "first-entry"));
+    kw_list first = kw_reply_elements(part->arena, kw_reply_field(description, "first-entry"));
     if (first.count) value->trimmed = id_of(first.items[0]);
     kw_part_add(part, first.count ? LIST(TEXT("XTRIM"), TEXT("MINID"), kw_reply_string(first.items[0]))
                                   : LIST(TEXT("XTRIM"), TEXT("MAXLEN"), TEXT("0")));
@@ -131,13 +123,13 @@ static void delete_entries(kw_part *part, kw_value *value, kw_text description, 
 
 /* Only a group can create a stream without an entry. */
 static void create_stream(kw_part *part, kw_value *value, kw_text description, kw_list groups) {
-    value->entries_added = kw_reply_head(field_of(description, "entries-added")).integer;
+    value->entries_added = kw_reply_head(kw_reply_field(description, "entries-added")).integer;
     kw_part_add(part, LIST(TEXT("XGROUP"), TEXT("CREATE"), TEXT(""), TEXT("0"), TEXT("MKSTREAM")));
     kw_part_add(part, LIST(TEXT("XGROUP"), TEXT("DESTROY"), TEXT("")));
     for (size_t i = 0; i < groups.count; i++) {
         group_state *group =
             kw_table_put(&value->groups, &value->arena, argument_of(groups.items[i], "name"), sizeof *group);
-        group->delivered = id_of(field_of(groups.items[i], "last-delivered-id"));
+        group->delivered = id_of(kw_reply_field(groups.items[i], "last-delivered-id"));
         kw_part_add(part, LIST(TEXT("XGROUP"), TEXT("CREATE"), group->name, TEXT("0")));
         copy_consumers(part, value, group->name);
     }
@@ -196,7 +188,7 @@ static void copy_entries(kw_part *part, kw_value *value, kw_text description, kw
 static bool read_stream(kw_part *part, kw_value *value) {
     kw_text description = describe(part, value->name);
     kw_list groups = list_groups(part, value);
-    kw_stream_id last = id_of(field_of(description, "last-generated-id"));
+    kw_stream_id last = id_of(kw_reply_field(description, "last-generated-id"));
     if (value->cursor.chunk == 0) create_stream(part, value, description, groups);
     if (precedes(value->cursor.last, last)) copy_entries(part, value, description, groups, last);
     return !precedes(value->cursor.last, last);
@@ -278,7 +270,7 @@ static void follow_group(kw_part *part, kw_value *value, group_state *group, kw_
 /* Once an entry is deleted, a comparison can no longer update its pending entries. */
 static void copy_before_deletion(kw_part *part, const kw_value *value, kw_text group, kw_text description,
                                  kw_list ids) {
-    kw_list first = kw_reply_elements(part->arena, field_of(description, "first-entry"));
+    kw_list first = kw_reply_elements(part->arena, kw_reply_field(description, "first-entry"));
     copy_pending(part, value, group, text_of(part, "", value->trimmed),
                  first.count ? kw_reply_string(first.items[0]) : TEXT("+"));
     for (size_t i = 0; i < ids.count; i++) copy_pending(part, value, group, ids.items[i], ids.items[i]);
@@ -288,13 +280,13 @@ static bool follow_stream(kw_part *part, kw_value *value, const kw_changes *chan
     kw_text description = describe(part, value->name);
     kw_list groups = list_groups(part, value);
     kw_buffer deleted = {.arena = part->arena};
-    value->free_elements = kw_reply_head(field_of(description, "entries-added")).integer - value->entries_added;
+    value->free_elements = kw_reply_head(kw_reply_field(description, "entries-added")).integer - value->entries_added;
     value->entries_added += value->free_elements;
     value->is_inexact = false;
     for (size_t i = 0; i < groups.count; i++) {
         group_state *group = kw_table_get(&value->groups, argument_of(groups.items[i], "name"));
         if (!group) return false;
-        follow_group(part, value, group, id_of(field_of(groups.items[i], "last-delivered-id")), changes);
+        follow_group(part, value, group, id_of(kw_reply_field(groups.items[i], "last-delivered-id")), changes);
     }
     for (size_t i = 0; i < changes->command_count; i++) {
         kw_text verb = changes->commands[i].items[0];

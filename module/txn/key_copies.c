@@ -5,12 +5,19 @@
  * missing key. The first hop runs the script's calls on that copy. It defers the writes among them, which the key's own
  * shard repeats later. They have the same effect there, because the key can neither change nor expire in between.
  *
+ * A stream of any size is copied as a stub, which has its last ID but no entries. That determines the reply to XADD.
+ * The deferred XADD has the ID that the script has seen instead of "*", and trims the real stream.
+ *
  * Any other call on such a key suspends the script as usual. Deferred writes are not journaled, so a later hop then
  * runs them itself.
  */
+#include <endian.h>
 #include <string.h>
 
 #include "module/txn/steps_internal.h"
+
+/* The payload of a stub is this prefix and the last ID. That of DUMP starts with a type, which is a small number. */
+#define STUB_PREFIX "stream:"
 
 enum {
     MAX_COPY_BYTES = 8192,
@@ -36,9 +43,8 @@ static kw_text read_key(kw_step *s, kw_list argv) {
 }
 
 /* The server limits the size of these encodings, and none of them has fields that expire. */
-static bool is_small(kw_step *s, kw_text key) {
+static bool is_small(kw_step *s, kw_text key, kw_text encoding) {
     static const char *const compact[] = {"int", "embstr", "listpack", "intset", NULL};
-    kw_text encoding = kw_reply_string(read_key(s, LIST(TEXT("OBJECT"), TEXT("ENCODING"), key)));
     if (!kw_text_is(encoding, "raw")) return is_one_of(encoding, compact);
     kw_token length = kw_reply_head(read_key(s, LIST(TEXT("STRLEN"), key)));
     return length.type == ':' && length.integer <= MAX_COPY_BYTES;
@@ -51,11 +57,24 @@ static kw_text dump(kw_step *s, kw_text key, long long expiry_ms) {
     return payload.length > 0 && payload.length <= MAX_COPY_BYTES ? payload : (kw_text){0};
 }
 
+static kw_text stub_payload(kw_step *s, kw_text last_id) {
+    return last_id.length ? kw_arena_join(&s->scratch, LIST(TEXT(STUB_PREFIX), last_id)) : (kw_text){0};
+}
+
+/* Like dump(), for a key of any type and size. */
+static kw_text make_payload(kw_step *s, kw_text key, long long expiry_ms) {
+    if (expiry_ms == KW_NO_KEY) return TEXT("");
+    kw_text encoding = kw_reply_string(read_key(s, LIST(TEXT("OBJECT"), TEXT("ENCODING"), key)));
+    if (!kw_text_is(encoding, "stream")) return is_small(s, key, encoding) ? dump(s, key, expiry_ms) : (kw_text){0};
+    kw_text description = read_key(s, LIST(TEXT("XINFO"), TEXT("STREAM"), key));
+    return stub_payload(s, kw_reply_string(kw_reply_field(description, "last-generated-id")));
+}
+
 /* Without its expiry time, the key is also safe from a volatile-* eviction policy. */
 void kw_copy_lock_key(kw_step *s, kw_text key) {
     if (kw_lock_find(s, key).owner.length) return; /* locking it again would lose its expiry time */
     long long expiry_ms = s->server->get_expiry(key);
-    kw_text payload = expiry_ms == KW_NO_KEY || is_small(s, key) ? dump(s, key, expiry_ms) : (kw_text){0};
+    kw_text payload = make_payload(s, key, expiry_ms);
     kw_text expiry = kw_arena_integer(&s->scratch, expiry_ms);
     bool suspends = payload.bytes && expiry_ms >= 0;
     kw_lock_take(s, key, suspends ? kw_arena_join(&s->scratch, LIST(TEXT("@"), expiry)) : TEXT(""));
@@ -66,7 +85,58 @@ void kw_copy_lock_key(kw_step *s, kw_text key) {
     kw_buffer_bulk(&s->reply, payload);
 }
 
-/* ---- Using them */
+/* ---- Stream IDs */
+
+static bool starts_with_digit(kw_text text) {
+    return text.length > 0 && text.bytes[0] >= '0' && text.bytes[0] <= '9';
+}
+
+/*
+ * Returns the position of the ID in an XADD, or 0. It knows only the options that every server has. A newer one, such
+ * as IDMP, may depend on the entries, or be rejected by the stream's own shard after the commit point.
+ */
+static size_t find_stream_id(kw_list argv) {
+    static const char *const limits[] = {"maxlen", "minid", "limit", NULL}, *const operators[] = {"~", "=", NULL};
+    if (argv.count == 0 || !kw_text_is(argv.items[0], "xadd")) return 0;
+    for (size_t at = 2; at + 2 < argv.count; at++) {
+        kw_text word = argv.items[at];
+        if (kw_text_is(word, "*") || starts_with_digit(word)) return at;
+        if (kw_text_is(word, "nomkstream")) continue;
+        at += is_one_of(argv.items[at + 1], operators) ? 2 : 1;
+        if (!is_one_of(word, limits) || !starts_with_digit(argv.items[at])) return 0;
+    }
+    return 0;
+}
+
+/* Returns the arguments in `scratch`, with `id` instead of one that the server would generate. */
+static kw_list with_stream_id(kw_step *s, kw_list argv, kw_text id) {
+    size_t at = find_stream_id(argv);
+    if (!at || !kw_text_contains(argv.items[at], "*")) return argv;
+    kw_text *items = kw_arena_copy_list(&s->scratch, argv);
+    items[at] = id;
+    return (kw_list){items, argv.count};
+}
+
+/*
+ * A script can store the ID of a deferred XADD on the home shard, and then be suspended. The hop that runs the XADD
+ * must not generate another ID. So the journal has the reply, at a position that does not mark the call as done.
+ */
+static uint32_t promise_position(const kw_hop *h) {
+    return (uint32_t)h->journal.position | 1U << 31;
+}
+
+static void promise_stream_id(kw_hop *h, kw_text reply) {
+    const uint32_t position = htole32(promise_position(h));
+    kw_journal_add(&h->journal, (kw_text){(const char *)&position, sizeof position}, h->journal.fingerprint, reply);
+}
+
+kw_list kw_copy_keep_stream_id(kw_hop *h, kw_list argv) {
+    const kw_entry *promise = kw_journal_at(&h->journal, promise_position(h));
+    if (!promise || promise->tag != h->journal.fingerprint) return argv;
+    return with_stream_id(h->step, argv, kw_reply_string(promise->reply));
+}
+
+/* ---- Using copies */
 
 /* After a migration, a copied key can be on this shard. A call on the key itself would not see the deferred writes. */
 bool kw_copies_open(kw_hop *h) {
@@ -83,18 +153,35 @@ bool kw_copies_open(kw_hop *h) {
     return fields.count % 3 == 0;
 }
 
+static bool ignores_value(kw_text name) {
+    static const char *const writes[] = {"del",     "expire",    "expireat", "persist",
+                                         "pexpire", "pexpireat", "unlink",   NULL};
+    static const char *const reads[] = {"exists", "expiretime", "pexpiretime", "pttl", "ttl", "type", NULL};
+    return is_one_of(name, writes) || is_one_of(name, reads);
+}
+
 /* The effect of these commands depends only on their arguments and on their one key. */
 static bool is_repeatable(kw_text name) {
-    static const char *const generic[] = {"del",     "expire",    "expireat", "persist",
-                                          "pexpire", "pexpireat", "unlink",   NULL};
     static const char *const strings[] = {"append", "getdel", "getset", "psetex", "set", "setex", "setnx", NULL};
     static const char *const counters[] = {"decr", "decrby", "incr", "incrby", "incrbyfloat", NULL};
     static const char *const hashes[] = {"hdel", "hincrby", "hincrbyfloat", "hmset", "hset", "hsetnx", NULL};
     static const char *const lists[] = {"lpop", "lpush", "lrem", "lset", "ltrim", "rpop", "rpush", NULL};
     static const char *const sets[] = {"sadd", "srem", "zadd", "zincrby", "zpopmax", "zpopmin", "zrem", NULL};
     static const char *const ranges[] = {"zremrangebylex", "zremrangebyrank", "zremrangebyscore", NULL};
-    return is_one_of(name, counters) || is_one_of(name, hashes) || is_one_of(name, strings) ||
-           is_one_of(name, generic) || is_one_of(name, lists) || is_one_of(name, sets) || is_one_of(name, ranges);
+    return is_one_of(name, counters) || is_one_of(name, hashes) || is_one_of(name, strings) || ignores_value(name) ||
+           is_one_of(name, lists) || is_one_of(name, sets) || is_one_of(name, ranges);
+}
+
+static bool is_stub(const key_copy *copy) {
+    kw_text payload = copy->payload;
+    return kw_text_skip(&payload, STUB_PREFIX);
+}
+
+static bool can_run_on(const key_copy *copy, const kw_call *call) {
+    if (!copy->payload.bytes) return false;
+    if (find_stream_id(call->argv)) return true;
+    if (is_stub(copy)) return ignores_value(call->name);
+    return !call->writes || is_repeatable(call->name);
 }
 
 /* That time may have passed when the write is repeated. The key is then deleted, so no later write is predictable. */
@@ -105,6 +192,18 @@ static bool sets_absolute_expiry(kw_list argv) {
     return is_one_of(argv.items[0], commands);
 }
 
+static bool write_locally(kw_step *s, kw_list argv) {
+    return !kw_reply_is_error(s->server->call(&s->scratch, argv, KW_CALL_LOCAL));
+}
+
+/* Only a group can create a stream whose last ID is 0-0. */
+static bool create_stub(kw_step *s, const key_copy *copy, kw_text name) {
+    kw_text last_id = kw_text_from(copy->payload, strlen(STUB_PREFIX));
+    if (kw_text_is(last_id, "0-0"))
+        return write_locally(s, LIST(TEXT("XGROUP"), TEXT("CREATE"), name, TEXT(""), last_id, TEXT("MKSTREAM")));
+    return write_locally(s, LIST(TEXT("XADD"), name, last_id, TEXT(""), TEXT("")));
+}
+
 /* A copy that is about to expire gets a relative, positive TTL, because time stands still for the keys of a script. */
 static bool restore(kw_step *s, const key_copy *copy, kw_text name) {
     if (copy->payload.length == 0) return true;
@@ -112,16 +211,34 @@ static bool restore(kw_step *s, const key_copy *copy, kw_text name) {
     long long ttl_ms = copy->expiry_ms < 0 ? 0 : copy->expiry_ms > now_ms ? copy->expiry_ms - now_ms : 1;
     bool is_absolute = ttl_ms > MIN_ABSOLUTE_TTL_MS;
     kw_text ttl = kw_arena_integer(&s->scratch, is_absolute ? copy->expiry_ms : ttl_ms);
-    kw_list argv = LIST(TEXT("RESTORE"), name, ttl, copy->payload, TEXT("REPLACE"), TEXT("ABSTTL"));
-    argv.count -= !is_absolute;
-    return !kw_reply_is_error(s->server->call(&s->scratch, argv, KW_CALL_LOCAL));
+    if (is_stub(copy)) {
+        if (!create_stub(s, copy, name)) return false;
+        if (ttl_ms && !write_locally(s, LIST(is_absolute ? TEXT("PEXPIREAT") : TEXT("PEXPIRE"), name, ttl))) {
+            (void)write_locally(s, LIST(TEXT("UNLINK"), name));
+            return false;
+        }
+    } else {
+        kw_list argv = LIST(TEXT("RESTORE"), name, ttl, copy->payload, TEXT("REPLACE"), TEXT("ABSTTL"));
+        argv.count -= !is_absolute;
+        if (!write_locally(s, argv)) return false;
+    }
+    /* The clock of Redis 7.0 runs on within a command, which then deletes a key instead of giving it a short TTL. */
+    return ttl_ms == 0 || s->server->get_expiry(name) != KW_NO_KEY;
 }
 
-static void defer(kw_hop *h, key_copy *copy, kw_list argv, kw_text temporary) {
+static void defer(kw_hop *h, key_copy *copy, kw_list argv, kw_text temporary, kw_text reply) {
     kw_step *s = h->step;
-    kw_buffer_strings(&h->deferred, argv);
+    kw_text stream_id = find_stream_id(argv) ? kw_reply_string(reply) : TEXT(""); /* NOMKSTREAM can return a null */
+    kw_buffer_strings(&h->deferred, stream_id.length ? with_stream_id(s, argv, stream_id) : argv);
     copy->expiry_ms = s->server->get_expiry(temporary);
-    copy->payload = sets_absolute_expiry(argv) ? (kw_text){0} : dump(s, temporary, copy->expiry_ms);
+    if (stream_id.length) {
+        promise_stream_id(h, reply);
+        copy->payload = stub_payload(s, stream_id);
+    } else if (sets_absolute_expiry(argv)) {
+        copy->payload = (kw_text){0};
+    } else if (!is_stub(copy) || copy->expiry_ms == KW_NO_KEY) {
+        copy->payload = dump(s, temporary, copy->expiry_ms);
+    }
     if (copy->payload.bytes) copy->payload = kw_arena_copy(&s->arena, copy->payload);
 }
 
@@ -129,11 +246,11 @@ static void defer(kw_hop *h, key_copy *copy, kw_list argv, kw_text temporary) {
 bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply) {
     kw_step *s = h->step;
     if (h->journal.is_emulating || call->keys.count != 1 || call->argv.count < 2 ||
-        call->argv.items[1].bytes != call->keys.items[0].bytes || (call->writes && !is_repeatable(call->name)))
+        call->argv.items[1].bytes != call->keys.items[0].bytes)
         return false;
     key_copy *copy = kw_table_get(&h->copies, call->keys.items[0]);
     kw_text temporary = kw_slot_key(&s->scratch, h->entry_slot, "tmp:1", TEXT(""));
-    if (!copy || !copy->payload.bytes || ++h->copy_calls > MAX_CALLS || !restore(s, copy, temporary)) return false;
+    if (!copy || !can_run_on(copy, call) || ++h->copy_calls > MAX_CALLS || !restore(s, copy, temporary)) return false;
     kw_text *argv = kw_arena_copy_list(&s->scratch, call->argv);
     argv[1] = temporary;
     unsigned flags = KW_CALL_CLIENT | KW_CALL_LOCAL | (h->resp == 3 ? KW_CALL_RESP3 : 0);
@@ -141,9 +258,9 @@ bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply) {
     bool fails = kw_reply_is_error(*reply);
     bool names_copy = fails && memmem(reply->bytes, reply->length, temporary.bytes, temporary.length);
     if (call->writes && !fails)
-        defer(h, copy, call->argv, temporary);
+        defer(h, copy, call->argv, temporary, *reply);
     else if (!names_copy)
         (void)kw_call_finish(h, *reply);
-    (void)s->server->call(&s->scratch, LIST(TEXT("UNLINK"), temporary), KW_CALL_LOCAL);
+    (void)write_locally(s, LIST(TEXT("UNLINK"), temporary));
     return !names_copy;
 }

@@ -221,7 +221,8 @@ kw_text kw_call_run(kw_hop *h, const kw_call *call, unsigned flags) {
     kw_text reply;
     if (!kw_call_start(h, call, &reply)) return reply;
     flags |= KW_CALL_CLIENT | (h->step->flags.read_only ? KW_CALL_READ : 0);
-    return kw_call_finish(h, h->step->server->call(&h->step->scratch, call->argv, flags));
+    kw_list argv = call->writes ? kw_copy_keep_stream_id(h, call->argv) : call->argv;
+    return kw_call_finish(h, h->step->server->call(&h->step->scratch, argv, flags));
 }
 
 void kw_scatter_begin(kw_hop *h) {

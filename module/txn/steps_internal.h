@@ -348,8 +348,10 @@ void kw_loop_prefetch(kw_hop *h, kw_text key);
 
 /* ---- key_copies.c */
 
-/* Locks a key for a step with the flag `copies`, and adds a copy to the reply if the key is small. */
+/* Locks a key for a step with the flag `copies`, and adds a copy to the reply if the key is small or a stream. */
 void kw_copy_lock_key(kw_step *s, kw_text key);
+/* Returns the arguments of the current call. An XADD that has run on a copy gets the ID that it has returned there. */
+kw_list kw_copy_keep_stream_id(kw_hop *h, kw_list argv);
 /* Indexes the request's copies. Returns false if they are malformed. */
 bool kw_copies_open(kw_hop *h);
 /* Returns true, and sets `*reply`, if it has run the current call on a copy. */

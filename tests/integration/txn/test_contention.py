@@ -10,7 +10,7 @@ import pytest
 import harness
 from delay_relay import DelayRelay
 from harness import wait_until
-from held_transactions import HOME, OTHER, PARTICIPANT, PEEK, TRANSFER, FaultTest, blocked_clients, has_locks, has_record, multi, send
+from held_transactions import ENTER_AND_CALL, HOME, OTHER, PARTICIPANT, PEEK, TRANSFER, FaultTest, blocked_clients, has_locks, has_record, multi, send
 from restart_harness import upgrade
 
 LIMITER = """
@@ -24,6 +24,10 @@ return counts
 # SPOP cannot run on a copy, because the key's own shard would pop another member.
 POP_AFTER_COUNTING = "return {redis.call('SADD', KEYS[1], 'm'), redis.call('INCR', KEYS[2]), redis.call('SPOP', KEYS[1])}"
 HOUR_MS = 3600000
+SCORE = "local id = redis.call('XADD', KEYS[1], unpack(ARGV)) return {id, redis.call('ZINCRBY', KEYS[2], 1, KEYS[1])}"
+READ_SCORE = "return redis.call('ZSCORE', KEYS[1], ARGV[1])"
+FUTURE_MS = 2**42  # a stream with such an ID generates the same IDs on every server
+LAST_ID = "%d-%d" % (2**64 - 1, 2**64 - 1)
 
 
 class ContentionTest(FaultTest):
@@ -508,6 +512,108 @@ class OneConnection(ContentionTest):
         self.assertEqual(replies[4::5], [3] * 3)
         self.thaw(self.home)
         self.balances()
+
+
+class LeaderboardScripts(ContentionTest):
+    """A script that appends to a user's stream and updates a shared board neither locks the board nor delays its other scripts."""
+
+    def submit(self, stream, *options, script=SCORE):
+        return [("EVAL", script, 2, stream, self.board, *options, "*", "points", 1)]
+
+    def long_stream(self):
+        stream = self.user()
+        self.c.ok("EVAL", "for i = 1, 5000 do redis.call('XADD', KEYS[1], '*', 'points', i) end", 1, stream)
+        return stream
+
+    def hold(self, commands, client=None):
+        self.freeze(self.home)
+        reply = send(client or self.client(), commands)
+        wait_until(lambda: has_record(self.home), what="the commit point")
+        return reply
+
+    def last_id(self, stream):
+        return self.c("XREVRANGE", stream, "+", "-", "COUNT", 1)[0][0]
+
+    def test_board_is_not_locked(self):
+        for stream, options, length in ((self.user(), (), 1), (self.long_stream(), (), 5001), (self.long_stream(), ("MAXLEN", 10), 10)):
+            with self.subTest(length=length):
+                self.heat(self.submit)
+                reply = self.hold(self.submit(stream, *options))
+                self.assertEqual(self.home("ZSCORE", self.board, stream), b"1")
+                self.thaw(self.home)
+                self.assertEqual(reply(), [self.last_id(stream), b"1"])
+                self.assertEqual(self.c("XLEN", stream), length)
+
+    def test_stalled_user_shard_delays_no_script_on_the_board(self):
+        stream, healthy = self.long_stream(), self.user(OTHER)
+        self.c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=board\nredis.register_function('read', function(KEYS, ARGV) %s end)" % READ_SCORE)
+        self.addCleanup(self.c, "FUNCTION", "DELETE", "board")
+        self.heat(self.submit)
+        reply = self.hold(self.submit(stream))
+        self.participant.freeze()
+        try:
+            self.thaw(self.home)
+            for call in (("EVAL_RO", READ_SCORE), ("EVAL", READ_SCORE), ("FCALL", "read")):
+                self.assertEqual(self.c(*call, 1, self.board, stream), b"1")
+                self.assertEqual(self.c.pipeline(multi((*call, 1, self.board, stream)))[-1], [b"1"])
+            self.assertEqual(self.c("EVAL_RO", "redis.call('XLEN', KEYS[2]) " + READ_SCORE, 2, self.board, healthy, stream), b"1")
+            self.assertEqual(self.c.pipeline(self.submit(healthy))[-1], [self.last_id(healthy), b"1"])
+            self.assertEqual(self.c("EVAL_RO", READ_SCORE, 1, self.board, healthy), b"1")
+            self.assertTrue(has_record(self.home))
+        finally:
+            self.participant.thaw()
+        self.assertEqual(reply(), [self.last_id(stream), b"1"])
+
+    def test_suspended_script_keeps_the_id_that_it_has_stored(self):
+        script = "redis.call('ZADD', KEYS[2], -1, redis.call('XADD', KEYS[1], unpack(ARGV))) return redis.call('XLEN', KEYS[1])"
+        stream = self.long_stream()
+        self.heat(self.submit)
+        reply = self.hold(self.submit(stream, script=script))
+        (stored,) = self.home("EVAL", ENTER_AND_CALL, 0, "ZRANGEBYSCORE", self.board, -1, -1)
+        wait_until(lambda: int(self.participant("TIME")[0]) * 1000 > int(stored.split(b"-")[0]), what="the clock to advance")
+        self.thaw(self.home)
+        self.assertEqual((reply(), self.last_id(stream)), (5001, stored))
+
+    def test_recovery_adds_the_entry_and_wakes_its_reader(self):
+        stream, client = self.long_stream(), self.coordinator_client()
+        self.c.ok("PEXPIREAT", stream, FUTURE_MS)
+        read = send(self.client(), [("XREAD", "BLOCK", 0, "STREAMS", stream, self.last_id(stream))])
+        self.heat(self.submit, self.coordinator)
+        self.hold(self.submit(stream), client)
+        self.kill_coordinator()
+        self.thaw(self.home)
+        self.assertEqual(read()[0][1], [[self.last_id(stream), [b"points", b"1"]]])
+        self.balances()
+        self.assertEqual((self.c("XLEN", stream), self.c("PEXPIRETIME", stream)), (5001, FUTURE_MS))
+
+    @pytest.mark.core
+    @pytest.mark.long
+    @pytest.mark.asan
+    def test_script_cannot_tell_a_stub_from_its_stream(self):
+        add = "XADD @ %d-* f v" % FUTURE_MS
+        states = [[], ["SET @ text"], ["XGROUP CREATE @ g 0 MKSTREAM"], [add] * 250, [add, "XTRIM @ MAXLEN 0"], ["XADD @ %s f v" % LAST_ID]]
+        states.append([add, "PEXPIREAT @ %d" % FUTURE_MS])
+        programs = [
+            [add, "XADD @ * * *", "xadd @ maxlen ~ 10 limit 100 * f v", "TYPE @", "PEXPIRETIME @"],
+            ["XADD @ NOMKSTREAM MINID = 5 %d-* f v" % FUTURE_MS, "EXISTS @"],
+            ["XADD @ 0-0 f v", "XADD @ 0-* f v", "XADD @ 7 f v", "XADD @ 7 f v", "XADD @ * f v odd", "XADD @ LIMIT 1 * f v"],
+            [add, "EXPIRE @ 1000", "XADD @ MAXLEN 0 * f v", "PERSIST @", add],
+            [add, "DEL @", "XADD @ 1 f v"],
+            [add, "XLEN @", add, "XTRIM @ MAXLEN 1"],
+            [add, "XADD @ IDMP producer 1 * f v", "XADD @ IDMP producer 1 * f v", "XADD @ MAXLEN -1 * f v"],
+        ]
+        reference = self.enterContext(self.enterContext(harness.Server()).client())
+        for number, state in enumerate(states):
+            self.heat(self.submit)
+            for program in programs:
+                stream = self.user()
+                calls = ["redis.pcall(%s)" % ", ".join(map(repr, call.split())).replace("'@'", "KEYS[1]") for call in program]
+                # The proxy stops copying keys for a text that does not finish on them.
+                script = "redis.setresp(%d) redis.call('ZADD', KEYS[2], %d, 'm') return {%s}" % (2 + number % 2, number, ", ".join(calls))
+                commands = [call.replace("@", stream).split() for call in state] + [("EVAL", script, 2, stream, self.board)]
+                commands += [("XRANGE", stream, "-", "+"), ("PEXPIRETIME", stream)]
+                self.assertEqual(repr(self.c.pipeline(commands)[-3:]), repr(reference.pipeline(commands)[-3:]), (state[-1:], program))
+        self.assertEqual(self.home("KEYS", "keyway:{*}tmp:*"), [])
 
 
 class SharedKeyInScripts(ContentionTest):

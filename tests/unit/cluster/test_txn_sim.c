@@ -49,6 +49,7 @@ enum { MAX_STEP_BYTES = 2048 }; /* only the journal of a script that hops foreve
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
 
 static const char *const keys[KEYS] = {"p:{a}1", "q:{a}2", "p:{b}1", "p:{c}1", "q:{d}1"};
+static const char stream[] = "p:{c}stream"; /* model.lua has the same name */
 
 /* model.lua describes what a transaction writes. The second key is either declared or an argument. */
 #define WRITE_SCRIPT                                                                                                   \
@@ -56,6 +57,11 @@ static const char *const keys[KEYS] = {"p:{a}1", "q:{a}2", "p:{b}1", "p:{c}1", "
     "local reply = redis.pcall('APPEND', KEYS[2] or ARGV[2], ARGV[1]) "                                                \
     "if ARGV[1] % 3 == 0 then math.random() end " /* is journaled too */                                               \
     "return redis.call('APPEND', KEYS[1], (type(reply) == 'table' and '-' or '') .. ARGV[1])"
+/* ECHO is journaled, so it keeps the ID that the first hop has seen, as a write on the home shard would. */
+#define STREAM_SCRIPT                                                                                                  \
+    "local id = redis.call('ECHO', redis.call('XADD', KEYS[3], 'MAXLEN', '~', '99', '*', 'n', ARGV[1])) "              \
+    "local length = (function() " WRITE_SCRIPT " end)() "                                                              \
+    "redis.call('XADD', KEYS[3], '*', 'id', id) return length"
 /* Finishes on its home shard. */
 #define HOME_READ_SCRIPT "return redis.call('GET', KEYS[1]) or ''"
 #define READ_SCRIPT      "return {redis.call('GET', KEYS[1]) or '', redis.call('GET', KEYS[2]) or ''}"
@@ -67,7 +73,7 @@ struct client {
     const char *first, *second;
     uint64_t start_us; /* UINT64_MAX once it has started */
     struct kw_str reply;
-    bool is_replicated;
+    bool is_replicated, writes_stream;
     uint64_t sent_us, replied_us;
     bool is_multi, may_merge;
     unsigned run_number;                 /* of its latest run */
@@ -228,6 +234,7 @@ static const kw_command_info *server_describe(kw_list argv) {
     static const kw_command_info commands[] = {
         {.name = {"get", 3}, .arity = 2, .first_key = 1, .last_key = 1, .key_step = 1},
         {.name = {"append", 6}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
+        {.name = {"xadd", 4}, .arity = -5, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"echo", 4}, .arity = 2}};
     const kw_command_info *command = commands;
     while (!kw_text_is(argv.items[0], command->name.bytes)) assert_true(++command < commands + KW_ARRAY_LEN(commands));
@@ -385,7 +392,7 @@ static void open_model(const char *mutation) {
     if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
     call_model("intercept", "s", mutation);
     call_model("load", "ss", kw_lua_hop_script()->sha1, kw_lua_hop_script()->text.data);
-    static const char *const sources[] = {WRITE_SCRIPT, READ_SCRIPT, HOME_READ_SCRIPT};
+    static const char *const sources[] = {WRITE_SCRIPT, STREAM_SCRIPT, READ_SCRIPT, HOME_READ_SCRIPT};
     for (size_t i = 0; i < KW_ARRAY_LEN(sources); i++) {
         call_model("load", "ss", runtime_of(sources[i])->sha1, runtime_of(sources[i])->text.data);
     }
@@ -439,6 +446,15 @@ static void add_append(struct kw_txn_program *program, const char *key, const ch
     kw_txn_program_add_command(program, kw_command_resolve(argv, 3), argv, 3);
 }
 
+static void add_stream_script(struct kw_txn_program *program, const struct client *client, const char *entry) {
+    const struct kw_arg source = arg_of(STREAM_SCRIPT);
+    const struct kw_arg args[] = {arg_of("3"), arg_of(client->first), arg_of(client->second), arg_of(stream),
+                                  arg_of(entry)};
+    char sha1[KW_SHA1_HEX + 1];
+    kw_sha1_hex(source.data, source.len, sha1);
+    kw_txn_program_add_script(program, kw_arg_of(sha1), &source, false, args, KW_ARRAY_LEN(args));
+}
+
 static void add_script(struct kw_txn_program *program, const struct client *client, const char *entry) {
     bool declares = client->workload == DECLARED || client->workload >= READ;
     const struct kw_arg source = arg_of(client->workload == READ        ? READ_SCRIPT
@@ -468,6 +484,8 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
     } else if (client->is_multi) {
         add_get(&program, client->first);
         add_get(&program, client->second);
+    } else if (client->writes_stream) {
+        add_stream_script(&program, client, entry);
     } else {
         add_script(&program, client, entry);
     }
@@ -906,6 +924,9 @@ static void create_world(unsigned seed) {
     call_model("reset", "");
     world.has_volatile_keys = seed % 17 % 2 == 1;
     for (size_t i = 0; i < KEYS && world.has_volatile_keys; i++) add_volatile_key(keys[i]);
+    if (world.has_volatile_keys && world.copies_keys) add_volatile_key(stream);
+    for (struct client *client = world.clients; client < world.clients + TRANSACTIONS && world.copies_keys; client++)
+        client->writes_stream = client->workload == DECLARED && random_below(2);
 }
 
 static void destroy_world(void) {
@@ -920,6 +941,7 @@ static const char *check_world(void) {
                    client->reply.len && !is_torn ? client->reply.data : "",
                    (unsigned)(client->workload < READ && !is_torn), (unsigned)client->is_replicated,
                    (unsigned)client->sent_us, (unsigned)client->replied_us);
+        if (client->writes_stream) call_model("add_stream_writer", "");
     }
     call_model("check", "");
     return lua_tostring(lua, RESULT);
@@ -1005,6 +1027,15 @@ static void test_every_rule_is_needed(void **state) {
         {"the record has the deferred writes",
          "if name == 'HSET' and argument == 'program' and request[3]:find('copies') and not value:find('EVAL') then "
          "return 1 end",
+         NONE},
+        {"a stream's copy has its last ID", "if name == 'XINFO' then return {'last-generated-id', '1'} end", NONE},
+        {"a deferred XADD keeps its ID",
+         "if step == 'apply' and name == 'START' then for i = 9, #request do "
+         "request[i] = request[i]:gsub('(99%s+)$7%s+%d+', '%1$1\\r\\n*') end end",
+         NONE},
+        {"a later hop keeps that ID too",
+         "if step == 'hop' and name == 'START' then for i = 9, #request do "
+         "request[i] = request[i]:gsub('\\1%z%z\\128', 'lost') end end",
          NONE},
         {"a copied key does not expire", "if step == 'lock' and name == 'PERSIST' then return 1 end", NONE},
         {"a key does not expire between hops", "if step ~= 'lock' and name == 'PERSIST' then return 1 end", NONE},

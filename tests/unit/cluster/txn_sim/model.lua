@@ -18,6 +18,8 @@ local fatal, has_died -- the write that kills its node, and whether the running 
 
 -- A key with an expiry time starts with this value, so a reply shows whether the key had expired.
 local VOLATILE = '    '
+-- The only stream. Its value has "ID=VALUE;" for each entry.
+local STREAM = 'p:{c}stream'
 
 local function copy(value)
   if type(value) ~= 'table' then
@@ -108,7 +110,7 @@ local function try(name, ...)
   if keyless[name] then
     return keyless[name](...)
   end
-  local key = select((name == 'MEMORY' or name == 'OBJECT') and 2 or 1, ...)
+  local key = select((name == 'MEMORY' or name == 'OBJECT' or name == 'XINFO') and 2 or 1, ...)
   if shard_of(slot_of(key)) ~= shard then
     return { err = 'ERR Script attempted to access a non local key in a cluster node' }
   end
@@ -141,8 +143,28 @@ function keyed.MEMORY(_, key)
   return data[key] and 1 or false
 end
 
-function keyed.OBJECT()
-  return 'embstr'
+function keyed.OBJECT(_, key)
+  return key == STREAM and 'stream' or 'embstr'
+end
+
+-- IDs are plain numbers.
+local function last_id(key)
+  return tonumber(string.match(data[key] or '', '(%d+)=[^=]*$')) or 1
+end
+
+function keyed.XINFO(_, key)
+  return { 'last-generated-id', tostring(last_id(key)) }
+end
+
+-- Ignores any options. The shards' clocks differ, so the last ID can be in the future.
+function keyed.XADD(key, ...)
+  local id, _, value = select(-3, ...)
+  id = tonumber(id) or math.max(now_ms() + 1000 * shard, last_id(key) + 1)
+  if data[key] and id <= last_id(key) then
+    return { err = 'ERR The ID is too small' }
+  end
+  write(key, (data[key] or '') .. id .. '=' .. value .. ';')
+  return tostring(id)
 end
 
 -- Some values count as too large to copy. A script then continues in hops, possibly after it has deferred a write.
@@ -165,6 +187,10 @@ end
 function keyed.PEXPIREAT(key, at_ms)
   change(expiries, key, data[key] and tonumber(at_ms))
   return 1
+end
+
+function keyed.PEXPIRE(key, ttl)
+  return keyed.PEXPIREAT(key, now_ms() + ttl)
 end
 
 function keyed.PERSIST(key)
@@ -263,6 +289,7 @@ function model.reset()
   data, versions, watches, packed, txns = {}, {}, {}, {}, {}
   backlogs, fatal = { [0] = {}, {}, {} }, nil
   expiries, lifetimes, expired, memory, step_violation = {}, {}, {}, {}, nil
+  data[STREAM] = (now_ms() + 1500) .. '=old;'
 end
 
 function model.add_volatile_key(key, lock_hash, at_ms)
@@ -465,6 +492,22 @@ local function check_write(number, txn)
   end
 end
 
+-- Transaction N adds the entry "N ", and then one with the ID that it has seen for the first.
+local function check_stream(number, txn)
+  local entries = histories[STREAM] or ''
+  local _, added = string.gsub(entries, '=' .. number .. ' ;', '')
+  local id, seen = string.match(entries, '(%d+)=' .. number .. ' ;%d+=(%d+);')
+  if added ~= (has_run(histories, number, txn) and 1 or 0) or added == 1 and not id then
+    return 'the stream has the wrong entries of transaction ' .. number
+  end
+  return id ~= seen and 'transaction ' .. number .. ' saw the wrong stream ID' or nil
+end
+
+-- The transaction that was described last also writes to the stream.
+function model.add_stream_writer()
+  txns[#txns].writes_stream = txns[#txns].writes
+end
+
 -- Describes the next transaction. One whose coordinator has crashed has an empty reply.
 function model.add_result(first, second, reply, writes, is_replicated, sent_us, replied_us)
   txns[#txns + 1] = {
@@ -497,6 +540,7 @@ function model.check()
   for number, txn in ipairs(txns) do
     local violation = string.find(txn.reply, '^%-ERR') and txn.reply
       or (txn.writes and check_write(number, txn) or not txn.writes and check_read(txn))
+      or (txn.writes_stream and check_stream(number, txn))
     if violation then
       return violation
     end
