@@ -53,8 +53,24 @@ static KW_NOINLINE void set_waiting(struct kw_pipeline *pipeline, bool on) {
     pipeline->waiting_index = 0;
 }
 
+void kw_dispatch_await_txn(struct kw_pipeline *pipeline) {
+    if (pipeline->active_head->is_txn) set_waiting(pipeline, false);
+}
+
+/* Undoes that, if it applies. The time behind a transaction does not count toward a request's timeout. */
+static KW_NOINLINE void stop_awaiting_txn(struct kw_pipeline *pipeline) {
+    if (pipeline->parked == 0 || pipeline->waiting_index > 0) return;
+    if (!pipeline->active_head || !pipeline->active_head->is_txn) return;
+    for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
+        bool is_held = req->state == KW_REQ_PARKED && !req->is_txn && !req->sent_us;
+        if (is_held) req->start_us = kw_worker_now_us(pipeline->worker);
+    }
+    set_waiting(pipeline, true);
+}
+
 /* Schedules a pass for the end of this loop iteration. */
 static void request_pass(struct kw_pipeline *pipeline) {
+    stop_awaiting_txn(pipeline);
     pipeline->needs_pass = true;
     kw_pipeline_wake(pipeline);
 }
@@ -88,7 +104,10 @@ static KW_INLINE void finish_write(struct kw_pipeline *pipeline, const struct kw
 KW_INLINE void kw_dispatch_remove(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (!pipeline) return;
-    if (KW_UNLIKELY(req->state == KW_REQ_PARKED) && --pipeline->parked == 0) set_waiting(pipeline, false);
+    if (KW_UNLIKELY(req->state == KW_REQ_PARKED)) {
+        if (--pipeline->parked == 0) set_waiting(pipeline, false);
+        stop_awaiting_txn(pipeline);
+    }
     if (req->active_prev) {
         req->active_prev->active_next = req->active_next;
     } else {
@@ -115,6 +134,7 @@ void kw_dispatch_unpark(struct kw_request *req) {
 void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
     KW_ASSERT(!(req->flags & KW_REQF_INTERNAL));
     struct kw_pipeline *pipeline = req->pipeline;
+    stop_awaiting_txn(pipeline);
     pipeline->has_retries =
         req->state != KW_REQ_NEW || req->reply.bytes > 0 || (pipeline->has_retries && pipeline->parked > 0);
     kw_request_set_state(req, KW_REQ_PARKED);

@@ -20,6 +20,12 @@ void kw_request_discount_stall(struct kw_worker *worker, struct kw_request *req)
 /* Exempts a client whose only active request is parked from passes and from request-timeout, or ends that. */
 void kw_dispatch_set_asleep(struct kw_pipeline *pipeline, bool asleep);
 
+/*
+ * Exempts a client whose parked requests all are, or wait for, cross-slot transactions from periodic passes, until one
+ * is added, removed or retried. With thousands of such clients, those passes would cost more than the transactions.
+ */
+void kw_dispatch_await_txn(struct kw_pipeline *pipeline);
+
 /* Marks a parked request as in flight. */
 void kw_dispatch_unpark(struct kw_request *req);
 

@@ -424,7 +424,8 @@ static void pass(struct kw_pipeline *pipeline) {
     uint64_t now_us = kw_worker_now_us(worker);
     uint64_t due_us = UINT64_MAX; /* earliest retry time of an otherwise ready request */
     bool sent = false;
-    unsigned retries = 0; /* requests in flight that a lock has rejected before */
+    unsigned retries = 0;      /* requests in flight that a lock has rejected before */
+    uint32_t awaiting_txn = 0; /* transactions, and the parked requests that they hold back */
     pipeline->needs_pass = false;
     if (kw_pipeline_is_cut_off(pipeline)) return; /* the client would never learn that a later command ran */
     kw_order_mark_later(pipeline);
@@ -450,12 +451,16 @@ static void pass(struct kw_pipeline *pipeline) {
         }
         if (req->is_txn) {
             kw_features.pass_txn(req);
+            awaiting_txn++;
             continue;
         }
         struct kw_link *prefer = NULL;
         bool ready = kw_order_may_send(worker, req, &prefer);
         /* A long pipeline of transactions can take any time, and each of them has its own timeout. */
-        if (!ready && worker->pass.txn && !req->sent_us) req->start_us = now_us;
+        if (!ready && worker->pass.txn && !req->sent_us) {
+            req->start_us = now_us;
+            awaiting_txn += !req->target; /* kw_node_sweep() must find a request with a target */
+        }
         /* Slow start: resending the whole pipeline after every rejection would take quadratic time. */
         if (prefer && req->rejected && retries >= pipeline->retry_window) ready = false;
         if (ready && req->retry_us > now_us) {
@@ -474,6 +479,7 @@ static void pass(struct kw_pipeline *pipeline) {
     /* Requests may now be in flight on both kinds of link, so disable the fast path until they complete. */
     if (KW_UNLIKELY(worker->routes.durable)) pipeline->route_seq = worker->routes.seq - 1;
     schedule_next_pass(pipeline, sent, due_us);
+    if (awaiting_txn > 0 && awaiting_txn == pipeline->parked && !pipeline->needs_pass) kw_dispatch_await_txn(pipeline);
 }
 
 void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which) {
