@@ -149,8 +149,21 @@ void kw_txn_drop_copy(struct kw_txn *txn) {
     txn->hops.copy = NULL;
 }
 
+/*
+ * In a queue that is longer than the timeout, every transaction gets its turn just before its deadline. Without a grace
+ * period, each would take its locks and then time out, and none would commit.
+ */
+static void grant_grace(struct kw_txn *txn) {
+    uint64_t due_us = txn->progress_us + txn->options.timeout_us;
+    uint64_t grace_us = txn->time.now_us + txn->options.timeout_us / KW_TXN_GRACE_FRACTION;
+    if (grace_us > due_us) txn->progress_us += grace_us - due_us;
+}
+
 static void reset_attempt(struct kw_txn *txn) {
-    txn->summary.attempts++;
+    if (txn->summary.attempts++ == 0) {
+        txn->summary.started_us = txn->time.now_us;
+        grant_grace(txn);
+    }
     /* The watches can be checked only once, so an attempt that is late can make EXEC return a null. */
     if (txn->options.client_watches || txn->time.is_slow) txn->deadline_ms = MAX(txn->deadline_ms, LONG_DEADLINE_MS);
     txn->attempt = (struct kw_txn_attempt){.started_us = txn->time.now_us};
@@ -253,11 +266,14 @@ static void abort_attempt(struct kw_txn *txn) {
     static const char replaced[] =
         "A node failed during this transaction. Nothing was changed. Keyway has not repeated "
         "the transaction, because it may have caused the failure.";
-    bool is_contended = txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED;
+    bool is_refused = txn->status == KW_STATUS_PAUSED || txn->status == KW_STATUS_MOVED;
+    bool is_transient = is_refused || txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED ||
+                        txn->status == KW_STATUS_LATE || txn->status == KW_STATUS_LOST;
+    txn->summary.refusals += is_refused;
     /* A garbled reply does not show that BEGIN has refused to run. */
     bool may_have_run = txn->phase == KW_PHASE_BEGINNING && txn->status == KW_STATUS_ERROR &&
                         kw_starts_with(txn->detail.data, txn->detail.len, "-ERR ");
-    if (txn->options.is_merged && !may_have_run && (!is_contended || txn->wait.holder_is_parked)) (void)cancel(txn);
+    if (txn->options.is_merged && !may_have_run && (!is_transient || txn->wait.holder_is_parked)) (void)cancel(txn);
     if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn);
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
@@ -288,7 +304,7 @@ static void schedule_attempt(struct kw_txn *txn) {
 static bool succeeded(struct kw_txn *txn) {
     if (txn->status == KW_STATUS_OK) return true;
     if (txn->status == KW_STATUS_RECORDED || txn->status == KW_STATUS_QUEUED) /* the node's turns keep moving */
-        txn->progress_us = txn->summary.served_us = txn->time.now_us;
+        txn->progress_us = txn->time.now_us;
     if (txn->status == KW_STATUS_GONE) {
         kw_txn_reply_lost(txn);
         release(txn, true);
@@ -349,15 +365,12 @@ static void end_reading(struct kw_txn *txn) {
 static void end_locking(struct kw_txn *txn) {
     bool contended = txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED;
     bool rejected = txn->status >= KW_STATUS_NOMODULE;
+    uint64_t stalled_us = txn->time.now_us - MAX(txn->summary.started_us, txn->summary.overtaken_us);
     if (txn->status == KW_STATUS_OK && !txn->replied) {
         txn->attempt.distributed = memcmp(&txn->attempt.locked, &no_slots, sizeof(no_slots)) != 0;
         txn->attempt.locking_us = txn->time.now_us - txn->attempt.started_us;
-        /* Locks count only after a late BEGIN, which has shown that the home shard is slow, and not down. */
-        if (txn->summary.late_us && txn->summary.late_us == txn->summary.served_us)
-            txn->progress_us = txn->summary.served_us = txn->time.now_us;
         advance(txn, txn->options.client_watches ? KW_PHASE_CHECKING_CLIENT : KW_PHASE_BEGINNING);
-    } else if (txn->attempt.has_token && !contended &&
-               (rejected || txn->time.now_us - txn->progress_us > TOKEN_WAIT_US)) {
+    } else if (txn->attempt.has_token && !contended && (rejected || stalled_us > TOKEN_WAIT_US)) {
         txn->token_failed = true; /* the problem may be only with the token's shard */
         retry(txn);
     } else {
@@ -435,7 +448,7 @@ static void end_beginning(struct kw_txn *txn) {
         abort_attempt(txn);
     } else if (!txn->program.needs_hops) {
         txn->attempt.committed = txn->attempt.distributed;
-        txn->progress_us = txn->summary.served_us = txn->time.now_us;
+        txn->progress_us = txn->time.now_us;
         if (txn->attempt.committed) kw_slot_set_add(&txn->attempt.locked, txn->home_slot);
         advance(txn, KW_PHASE_APPLYING);
     } else if (txn->attempt.committed && !txn->attempt.distributed) {
@@ -610,7 +623,8 @@ struct kw_txn *kw_txn_create(struct kw_txn_program *program, const struct kw_txn
     txn->options = *options;
     txn->time = *time;
     txn->since_ms = time->wall_ms;
-    txn->attempt.started_us = txn->progress_us = time->now_us;
+    txn->attempt.started_us = time->now_us;
+    txn->progress_us = time->now_us - options->waited_us;
     txn->renew_us = time->now_us + KW_TXN_RENEW_US;
     txn->deadline_ms = KW_TXN_DEADLINE_MS;
     txn->heartbeat = -1;
@@ -640,11 +654,12 @@ void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other) {
     kw_txn_program_append(&txn->program, &other->program);
     kw_txn_grow_replies(txn, count);
     txn->tries_reads &= other->tries_reads;
-    txn->progress_us = other->progress_us; /* the later arrival must not time out early */
+    txn->progress_us = MAX(txn->progress_us, other->progress_us);
 }
 
-void kw_txn_restart_timeout(struct kw_txn *txn, uint64_t now_us) {
-    txn->progress_us = now_us;
+bool kw_txn_is_overdue(const struct kw_txn *txn, const struct kw_txn_time *time) {
+    KW_ASSERT(txn->summary.attempts == 0);
+    return time->now_us >= txn->progress_us + txn->options.timeout_us + time->paused_us;
 }
 
 void kw_txn_free(struct kw_txn *txn) {

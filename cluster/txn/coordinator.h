@@ -25,7 +25,8 @@
 enum {
     KW_TXN_NAME_SIZE = 40, /* bytes, with the terminator */
     KW_TXN_ID_SIZE = 80,
-    KW_TXN_DEADLINE_MS = 500, /* from the start of an attempt until a recovery may abort it */
+    KW_TXN_DEADLINE_MS = 500,   /* from the start of an attempt until a recovery may abort it */
+    KW_TXN_GRACE_FRACTION = 20, /* a first attempt that starts in time gets at least this fraction of the timeout */
 };
 
 struct kw_txn_time {
@@ -52,7 +53,8 @@ struct kw_txn_options {
     char name[KW_TXN_NAME_SIZE]; /* unique among all transactions of all proxies; no spaces */
     struct kw_txn_cluster cluster;
     const struct kw_txn_script *hop_script, *read_script; /* borrowed; see lua/scripts/embedded.h */
-    uint64_t timeout_us;
+    uint64_t timeout_us;                                  /* until the commit point, and then for each step */
+    uint64_t waited_us;                                   /* the part of it that the request has already used */
     long long max_bytes;   /* size limit for a value that a command copies to another slot */
     size_t max_hops;       /* hop limit per script; 0 means unlimited */
     uint16_t default_slot; /* home slot of a program without keys */
@@ -61,7 +63,7 @@ struct kw_txn_options {
     bool expects_reads;    /* its scripts are not expected to write, although they may */
     bool expects_home;     /* its script is expected to only read, and only on the home shard */
     bool copies_keys;      /* its one script runs on copies of the keys that are not on the home shard */
-    bool is_merged;        /* it has several clients' commands, so it cancels itself after any failure but a conflict */
+    bool is_merged;        /* it has several clients' commands, so it cancels itself instead of failing them all */
     bool client_watches;   /* the client has watched keys, which are among the program's */
     bool lacks_module;     /* a node is known to lack the module, so only a single read can run, in a script */
     bool durable;          /* even a single shard's writes must be replicated before the reply */
@@ -102,6 +104,7 @@ enum kw_txn_outcome {
 struct kw_txn_summary {
     unsigned attempts;
     unsigned conflicts;    /* the attempts that it has lost to others */
+    unsigned refusals;     /* those that have found a slot or a key unavailable */
     bool distributed;      /* it involved several shards */
     bool used_remote;      /* it needed an undeclared key on another shard */
     unsigned levels;       /* the token_levels that would have covered the keys that it has used */
@@ -120,7 +123,7 @@ struct kw_txn_summary {
     uint64_t overtaken_us; /* when it last yielded to a transaction that it had not met before, or 0; not a stall */
     uint64_t blocked_us;   /* when a step last met a lock or an unavailable slot, or 0 */
     uint64_t late_us;      /* when an attempt last missed a deadline that could be extended, or 0 */
-    uint64_t served_us;    /* when the nodes last served it or an earlier transaction that it waits for, or 0 */
+    uint64_t started_us;   /* when its first attempt started, or 0 */
 };
 
 struct kw_txn;
@@ -129,11 +132,11 @@ struct kw_txn;
 struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_options *options,
                           const struct kw_txn_time *time);
 
-/* Appends the program of `other`, which is a later arrival. Both must be merged batches that have not started. */
+/* Appends the program of `other`, and keeps the later timeout. Both must be merged, and not have started. */
 void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other);
 
-/* Makes the transaction's timeout count from now. */
-void kw_txn_restart_timeout(struct kw_txn *txn, uint64_t now_us);
+/* Returns true if a transaction that has not started would time out instead of sending a step. */
+bool kw_txn_is_overdue(const struct kw_txn *txn, const struct kw_txn_time *time);
 
 struct kw_txn_id_fields {
     long long start_ms, deadline_ms; /* of the attempt, on the home node's wall clock */
@@ -210,7 +213,7 @@ bool kw_txn_is_locking(const struct kw_txn *txn);
 /* Returns true once the commit point has been replicated. */
 bool kw_txn_is_committed(const struct kw_txn *txn);
 
-/* Returns true if the first attempt is going to take locks. */
+/* Returns true if the next attempt is going to take locks. */
 bool kw_txn_will_lock(const struct kw_txn *txn);
 
 /*

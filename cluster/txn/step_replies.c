@@ -323,10 +323,6 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
         }
         txn->heartbeat = heartbeat;
     }
-    /* See share_progress() in module/txn/steps.c. */
-    if ((status == KW_STATUS_CONFLICT || status == KW_STATUS_RESERVED) && kw_resp_peek(reader) == ':' &&
-        (uint64_t)kw_resp_take_integer(reader) < (txn->time.now_us - txn->progress_us) / 1000)
-        txn->progress_us = txn->summary.served_us = txn->time.now_us;
     if (status != KW_STATUS_ERROR && !reader->failed && !parts.results.failed) return status;
     set_text(&txn->detail, kw_arg_of(malformed));
     return KW_STATUS_ERROR;
@@ -352,7 +348,7 @@ void kw_txn_extend_deadline(struct kw_txn *txn) {
     if (txn->deadline_ms == KW_TXN_MAX_DEADLINE_MS) return;
     uint64_t taken_ms = (txn->time.now_us - txn->attempt.started_us) / 1000;
     if (taken_ms >= txn->deadline_ms) /* otherwise, a clock is skewed */
-        txn->progress_us = txn->summary.served_us = txn->summary.late_us = txn->time.now_us;
+        txn->summary.late_us = txn->time.now_us;
     txn->deadline_ms = (unsigned)MIN(2 * MAX(taken_ms, txn->deadline_ms), KW_TXN_MAX_DEADLINE_MS);
 }
 

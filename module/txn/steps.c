@@ -4,7 +4,7 @@
 #include "module/server/info.h"
 #include "module/txn/steps_internal.h"
 
-enum { TOMBSTONE_MS = 30000, SERVED_PERIOD_MS = 128, MAX_SAMPLES = 512, MIN_BULK_BYTES = sizeof "$0\r\n\r\n" - 1 };
+enum { TOMBSTONE_MS = 30000, MAX_SAMPLES = 512, MIN_BULK_BYTES = sizeof "$0\r\n\r\n" - 1 };
 
 /* ---- Requests and replies */
 
@@ -289,8 +289,7 @@ static void release_listed(kw_step *s, int slot, kw_list locks, overdue_key **ov
         if (is_token(&key)) s->server->reserve(token_reservation(key), s->since_ms, s->reserve_ms);
     }
     if (released.length == 0) return;
-    s->has_finished = s->flags.releases;
-    if (s->has_finished) s->server->reserve(slot, s->since_ms, 0); /* or the next in line would wait for its expiry */
+    if (s->flags.releases) s->server->reserve(slot, s->since_ms, 0); /* or the next in line would wait for its expiry */
     if (kw_buffer_list(&released).count < locks.count)
         kw_step_set_fields(s, kw_lock_hash(s, slot), kw_buffer_list(&released));
     else
@@ -625,25 +624,9 @@ void kw_step_free(kw_step *s) {
     kw_arena_clear(&arena);
 }
 
-/* Tells a transaction that must wait how long ago an earlier one has finished here, whichever proxy ran that. */
-static void share_progress(kw_step *s) {
-    kw_text reply = kw_buffer_contents(&s->reply);
-    bool waits = kw_text_skip(&reply, "$8\r\nCONFLICT") || kw_text_skip(&reply, "$8\r\nRESERVED");
-    if (!waits && !s->has_finished) return;
-    uint64_t now = (uint64_t)s->server->now_ms(), age = INT32_MAX, period = now / SERVED_PERIOD_MS;
-    struct kw_served *ring = s->server->node->served, *last = &ring[period % KW_SERVED_PERIODS];
-    for (size_t i = 0; i < KW_SERVED_PERIODS && waits; i++)
-        if (ring[i].since_ms <= s->since_ms && now - ring[i].at_ms < age) age = now - ring[i].at_ms;
-    if (waits)
-        kw_buffer_header(&s->reply, ':', (long long)age);
-    else if (last->at_ms / SERVED_PERIOD_MS != period || s->since_ms <= last->since_ms)
-        *last = (struct kw_served){s->since_ms, now};
-}
-
 static kw_step *end_unless(kw_step *s, bool has_paused) {
     KW_MODULE_ASSERT(!has_paused || (s->hop && s->secret.length)); /* only a script can resume it */
     if (has_paused) return s;
-    share_progress(s);
     if (s->error.length)
         s->server->reply(s->error);
     else

@@ -25,7 +25,7 @@ enum {
     KW_CALL_LOCAL = 1 << 3, /* is not replicated */
 };
 
-enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2, KW_MAX_ID_LENGTH = 80, KW_SERVED_PERIODS = 64 };
+enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2, KW_MAX_ID_LENGTH = 80 };
 
 /* What a process remembers between steps. The server sets the first four fields. */
 typedef struct {
@@ -42,9 +42,6 @@ typedef struct {
         long long misses, missed_ms; /* how often a live coordinator has recently come back too late, and when last */
     } turn;                          /* the recorded attempt that has not run yet */
     uint32_t holders[KW_SLOTS];      /* a Bloom filter of the transactions that have locked keys here; 0: unknown */
-    struct kw_served {
-        uint64_t since_ms, at_ms;
-    } served[KW_SERVED_PERIODS]; /* a ring with the oldest transaction that has finished here in each period */
 } kw_step_node;
 
 /* What other features decide. See families.h, family_move.h and blocked_client_order.h in module/. */

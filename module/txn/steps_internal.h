@@ -102,7 +102,6 @@ struct kw_step {
     kw_text error;               /* replaces the reply. Once it is set, the step changes nothing more. */
     int probed[KW_PROBED_SLOTS]; /* a cache: one more than a slot, negated if it is not local */
     bool is_serving;             /* the node has accepted a key in this step */
-    bool has_finished;           /* it has released locks that the transaction is done with */
     kw_hop *hop;                 /* NULL for other steps */
 };
 

@@ -165,7 +165,7 @@ static void batch_step(struct kw_sender *sender) {
 
 /* ---- steps */
 
-/* A queue of transactions can take any time, but 'request-timeout' ends it if it stops moving. */
+/* A pipeline of transactions can take any time, but 'request-timeout' limits each of them. */
 static bool awaits_transaction(const struct kw_session *session) {
     const struct kw_request *req = session->pipeline.queue_head;
     if (!req || kw_watch_is_open(&session->pipeline)) return false; /* with a WATCH, it could add more forever */

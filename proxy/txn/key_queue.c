@@ -6,125 +6,178 @@
  * Batches take turns on such a key too, but only until their commit point. The ones that have queued up in the meantime
  * then start as one (group_commit.c).
  *
- * Runs also take turns on the nodes' time. If all of them started at once, they would miss their deadlines and start
- * over, and other clients' commands would wait behind their steps. Small and large runs are limited separately, so that
- * a small one does not wait for a queue of large ones. So are the runs that need an unresponsive shard.
- * A run that is merely slow keeps its turn, because starting more would make all of them slower.
- *
- * A queue that keeps moving is no reason to fail, so a run's timeout starts over whenever an earlier arrival is
- * served. The nodes report those of other workers and proxies. Later arrivals count only if the oldest run without a
- * reply is queued behind them: traffic that passes a stall must not keep its victims waiting.
+ * Each queued run waits in one line: that of a key, or else that of the similar runs on the same shards. Only the
+ * first run of a line is examined, and only when a claim on its key ends or the nodes have room (node_load.c). The cost
+ * of a turn therefore does not depend on the length of the queue.
  */
-#include <stdatomic.h>
 #include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/hash.h"
 #include "proxy/core/contention.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/scheduler_internal.h"
-#include "proxy/upstream/upstream.h"
 
-/* The unit of load is the work of locking one key. */
-enum { BASE_LOAD = 4, LARGE_LOAD = 40, LOAD_PER_SHARD = 1000, COMMANDS_PER_LOAD = 8, BYTES_PER_LOAD = 2048 };
-enum { STALL_US = 1000 * 1000, MAX_THROTTLE = 950, RECOVERY_PER_TICK = 3, CONFLICTS_PER_TURN = 8 };
+enum {
+    CONFLICTS_PER_TURN = 8,
+    SKIPS_PER_MEMBER = 8, /* the waiters that a batch may pass over for each one that it absorbs */
+    GATHER_FRACTION = 8,  /* of the duration of a commit */
+    MAX_COMMIT_US = 160 * 1000,
+};
 
 enum use { LOCKED, AT_HOME, AT_HOME_OF_BATCH, USE_COUNT };
 
-/* The runs that use the keys with one hash. */
-struct claim {
+/* The runs that use or wait for the keys with one hash. It is freed when there are none. */
+struct kw_txn_line {
     struct kw_table_node node;
     uint64_t hash;
     unsigned holders[USE_COUNT];
+    TAILQ_HEAD(, kw_txn_run) waiters;
+    TAILQ_ENTRY(kw_txn_line) entry;
+    struct kw_txn_lines *list; /* the scheduler's list that has it; NULL if it is empty or waits for its holders */
+};
+
+struct claim {
+    uint64_t hash;
+    enum use use;
 };
 
 /* An element of run->claims. */
 struct hold {
-    struct claim *claim;
+    struct kw_txn_line *line;
     enum use use;
 };
 
-static atomic_size_t total_load[KW_LOAD_CLASSES]; /* the sums of the schedulers' `load` */
+/* ---- Lines */
+
+static struct kw_txn_line *find_line(const struct kw_txn_scheduler *scheduler, uint64_t hash) {
+    struct kw_table_node *node = kw_table_find(&scheduler->lines, &hash, sizeof(hash));
+    return node ? KW_CONTAINER_OF(node, struct kw_txn_line, node) : NULL;
+}
+
+static struct kw_txn_line *get_line(struct kw_txn_scheduler *scheduler, uint64_t hash) {
+    struct kw_txn_line *line = find_line(scheduler, hash);
+    if (line) return line;
+    line = kw_malloc(sizeof(*line));
+    *line = (struct kw_txn_line){.hash = hash};
+    TAILQ_INIT(&line->waiters);
+    kw_table_add(&scheduler->lines, &line->node, &line->hash, sizeof(hash));
+    return line;
+}
+
+static void set_list(struct kw_txn_line *line, struct kw_txn_lines *list) {
+    if (line->list == list) return;
+    if (line->list) TAILQ_REMOVE(line->list, line, entry);
+    if (list) TAILQ_INSERT_TAIL(list, line, entry);
+    line->list = list;
+}
+
+/* Has the line's first run examined again, or frees an unused line. */
+static void update_line(struct kw_txn_scheduler *scheduler, struct kw_txn_line *line) {
+    if (!TAILQ_EMPTY(&line->waiters)) {
+        if (!line->list) set_list(line, &scheduler->due_lines);
+        scheduler->queue_due = true;
+        return;
+    }
+    set_list(line, NULL);
+    if (line->holders[LOCKED] || line->holders[AT_HOME] || line->holders[AT_HOME_OF_BATCH]) return;
+    kw_table_remove(&scheduler->lines, &line->node);
+    kw_free(line);
+}
+
+/* `line` is NULL if the run stops waiting. */
+static void move_to(struct kw_txn_run *run, struct kw_txn_line *line) {
+    if (run->line == line) return;
+    if (run->line) {
+        TAILQ_REMOVE(&run->line->waiters, run, line_entry);
+        update_line(run->scheduler, run->line);
+    }
+    if (line) TAILQ_INSERT_TAIL(&line->waiters, run, line_entry);
+    run->line = line;
+}
+
+static void make_due(struct kw_txn_scheduler *scheduler, struct kw_txn_lines *list) {
+    scheduler->queue_due |= !TAILQ_EMPTY(list);
+    while (!TAILQ_EMPTY(list)) set_list(TAILQ_FIRST(list), &scheduler->due_lines);
+}
 
 /* ---- Claims */
 
-static struct claim *find_claim(const struct kw_txn_scheduler *scheduler, uint64_t hash) {
-    struct kw_table_node *node = kw_table_find(&scheduler->claims, &hash, sizeof(hash));
-    return node ? KW_CONTAINER_OF(node, struct claim, node) : NULL;
+/*
+ * The batches that need an unresponsive shard take turns only among themselves. If one of them had the turn of a
+ * leaderboard, the users on all other shards would wait for it.
+ */
+static struct claim key_claim(const struct kw_txn_run *run, const struct kw_txn_key *key) {
+    const uint16_t *owner = run->scheduler->worker->routes.owner;
+    if (!run->spares_home || owner[key->slot] != owner[kw_txn_home_slot(run->txn)])
+        return (struct claim){key->node.hash, LOCKED};
+    if (!run->batch.first) return (struct claim){key->node.hash, AT_HOME};
+    return (struct claim){key->node.hash ^ kw_txn_run_delayed_by(run), AT_HOME_OF_BATCH};
 }
 
-static bool is_available(const struct kw_txn_scheduler *scheduler, uint64_t hash, enum use use) {
-    const struct claim *claim = find_claim(scheduler, hash);
-    if (!claim) return true;
-    return use != LOCKED && !claim->holders[LOCKED] && !(use == AT_HOME_OF_BATCH && claim->holders[use]);
-}
-
-static void take_claim(struct kw_txn_run *run, uint64_t hash, enum use use) {
-    struct hold hold = {find_claim(run->scheduler, hash), use};
-    if (!hold.claim) {
-        hold.claim = kw_malloc(sizeof(*hold.claim));
-        *hold.claim = (struct claim){.hash = hash};
-        kw_table_add(&run->scheduler->claims, &hold.claim->node, &hold.claim->hash, sizeof(hash));
+/* Sets the claim with this index among those that `run` needs to execute `txn`. Returns false after the last one. */
+static bool claim_at(const struct kw_txn_run *run, const struct kw_txn *txn, size_t index, struct claim *claim) {
+    const struct kw_txn_program *program = kw_txn_program_of(txn);
+    if (run->access != KW_TXN_LOCKS || index >= program->key_count + run->job.takes_token) return false;
+    if (index < program->key_count) {
+        *claim = key_claim(run, program->keys[index]);
+    } else {
+        struct kw_arg prefix = kw_txn_token_prefix(txn);
+        *claim = (struct claim){kw_hash(prefix.data, prefix.len), LOCKED};
     }
-    hold.claim->holders[use]++;
-    kw_str_append(&run->claims, &hold, sizeof(hold));
+    return true;
 }
 
-/* Returns true if it has dropped any. */
-static bool drop_claims(struct kw_txn_run *run, bool keeps_locked) {
+static bool is_available(const struct kw_txn_line *line, enum use use) {
+    if (line->holders[LOCKED]) return false;
+    if (use == AT_HOME) return true;
+    return !line->holders[AT_HOME_OF_BATCH] && (use == AT_HOME_OF_BATCH || !line->holders[AT_HOME]);
+}
+
+/* Returns a line whose holders keep `run` from using the keys of `txn`, preferably its current one, or NULL. */
+static struct kw_txn_line *find_obstacle(const struct kw_txn_run *run, const struct kw_txn *txn) {
+    struct kw_txn_line *obstacle = NULL;
+    struct claim claim;
+    for (size_t i = 0; claim_at(run, txn, i, &claim); i++) {
+        if (obstacle && (!run->line || run->line->hash != claim.hash)) continue;
+        struct kw_txn_line *line = find_line(run->scheduler, claim.hash);
+        if (line && !is_available(line, claim.use)) obstacle = line;
+    }
+    return obstacle;
+}
+
+static void take_claims(struct kw_txn_run *run, bool only_locked) {
+    struct claim claim;
+    for (size_t i = 0; claim_at(run, run->txn, i, &claim); i++) {
+        if (only_locked && claim.use != LOCKED) continue;
+        struct hold hold = {get_line(run->scheduler, claim.hash), claim.use};
+        hold.line->holders[hold.use]++;
+        kw_str_append(&run->claims, &hold, sizeof(hold));
+    }
+}
+
+static void drop_claims(struct kw_txn_run *run, bool keeps_locked) {
     struct hold *holds = (struct hold *)(void *)run->claims.data;
     size_t count = run->claims.len / sizeof(*holds), kept = 0;
     for (size_t i = 0; i < count; i++) {
-        struct claim *claim = holds[i].claim;
         if (keeps_locked && holds[i].use == LOCKED) {
             holds[kept++] = holds[i];
             continue;
         }
-        claim->holders[holds[i].use]--;
-        if (claim->holders[LOCKED] || claim->holders[AT_HOME] || claim->holders[AT_HOME_OF_BATCH]) continue;
-        kw_table_remove(&run->scheduler->claims, &claim->node);
-        kw_free(claim);
+        holds[i].line->holders[holds[i].use]--;
+        update_line(run->scheduler, holds[i].line);
     }
     run->claims.len = kept * sizeof(*holds);
-    return kept < count;
-}
-
-static enum use use_of(const struct kw_txn_run *run, const struct kw_txn_key *key) {
-    const uint16_t *owner = run->scheduler->worker->routes.owner;
-    if (!run->spares_home || owner[key->slot] != owner[kw_txn_home_slot(run->txn)]) return LOCKED;
-    return run->batch.first ? AT_HOME_OF_BATCH : AT_HOME;
-}
-
-static uint64_t token_hash(const struct kw_txn_run *run) {
-    struct kw_arg prefix = kw_txn_token_prefix(run->txn);
-    return kw_hash(prefix.data, prefix.len);
-}
-
-/* Returns true if `run` could use the keys of `txn` now. */
-static bool can_use(const struct kw_txn_run *run, const struct kw_txn *txn) {
-    const struct kw_txn_program *program = kw_txn_program_of(txn);
-    for (size_t i = 0; i < program->key_count; i++) {
-        if (!is_available(run->scheduler, program->keys[i]->node.hash, use_of(run, program->keys[i]))) return false;
-    }
-    return !run->job.takes_token || is_available(run->scheduler, token_hash(run), LOCKED);
-}
-
-static void take_claims(struct kw_txn_run *run, bool only_locked) {
-    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    for (size_t i = 0; i < program->key_count; i++) {
-        enum use use = use_of(run, program->keys[i]);
-        if (use == LOCKED || !only_locked) take_claim(run, program->keys[i]->node.hash, use);
-    }
-    if (run->job.takes_token) take_claim(run, token_hash(run), LOCKED);
+    /* The oldest run can be in another line than that of the key that it needs. */
+    run->scheduler->queue_due |= kept < count && !TAILQ_EMPTY(&run->scheduler->queue);
 }
 
 /* ---- Contention */
 
 void kw_txn_queue_note_overlaps(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program) {
-    for (size_t i = 0; i < program->key_count && scheduler->claims.count > 0; i++) {
+    for (size_t i = 0; i < program->key_count && scheduler->lines.count > 0; i++) {
         const struct kw_txn_key *key = program->keys[i];
-        if (find_claim(scheduler, key->node.hash))
+        if (find_line(scheduler, key->node.hash))
             kw_contention_add(key->slot, KW_CONTENDED, kw_worker_now_s(scheduler->worker));
     }
 }
@@ -143,190 +196,215 @@ size_t kw_txn_hottest_key(struct kw_worker *worker, const struct kw_txn_program 
     return hottest;
 }
 
-/* ---- The queue */
+/* ---- Arrival */
 
-static void dequeue(struct kw_txn_run *run) {
-    if (run->is_queued) TAILQ_REMOVE(&run->scheduler->queue, run, queue_entry);
-    run->is_queued = false;
+void kw_txn_queue_init(struct kw_txn_scheduler *scheduler) {
+    TAILQ_INIT(&scheduler->queue);
+    TAILQ_INIT(&scheduler->due_lines);
+    TAILQ_INIT(&scheduler->gathering_lines);
+    for (unsigned i = 0; i < KW_LOAD_CLASSES; i++) TAILQ_INIT(&scheduler->crowded_lines[i]);
 }
 
-static size_t load_of(const struct kw_txn_run *run) {
+/* Returns the hash of the line in which the run meets those that it can merge with. */
+static uint64_t meeting_hash(const struct kw_txn_run *run) {
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    return BASE_LOAD + program->key_count + program->command_count / COMMANDS_PER_LOAD +
-           program->frames.len / BYTES_PER_LOAD;
+    if (run->has_hot_key && run->access == KW_TXN_LOCKS) return key_claim(run, program->keys[program->home_key]).hash;
+    const unsigned traits[] = {run->access,   run->is_large,       run->has_hot_key,       run->batch.first != NULL,
+                               run->replicas, program->needs_hops, (unsigned)program->resp};
+    return run->shards.hash ^ kw_hash(traits, sizeof(traits));
 }
 
-void kw_txn_queue_note_slot(struct kw_txn_run *run, unsigned slot) {
-    run->shards |= 1ULL << run->scheduler->worker->routes.owner[slot] % 64;
+static void join_meeting_line(struct kw_txn_run *run) {
+    move_to(run, get_line(run->scheduler, meeting_hash(run)));
+    if (run == TAILQ_FIRST(&run->line->waiters)) update_line(run->scheduler, run->line);
 }
 
-/* Returns those of `shards` that would delay a run now. */
-static uint64_t unresponsive_among(const struct kw_txn_scheduler *scheduler, uint64_t shards) {
-    uint64_t now_us = kw_worker_now_us(scheduler->worker), unresponsive = 0;
-    for (const struct kw_node *node = scheduler->worker->nodes; node; node = node->next) {
-        uint64_t bit = 1ULL << node->index % 64;
-        if (!node->serves_slots || !(shards & bit)) continue;
-        bool rejects = node->outage.cause && now_us - node->outage.seen_us < KW_UNRESPONSIVE_US;
-        if (rejects || !kw_node_is_responsive(node) || kw_txn_replication_is_stalled(scheduler, node))
-            unresponsive |= bit;
-    }
-    return unresponsive;
-}
-
-static unsigned load_class_of(const struct kw_txn_run *run) {
-    bool is_stalled = run->shards & run->scheduler->stalled_shards;
-    return (load_of(run) >= LARGE_LOAD ? KW_LOAD_LARGE : 0) | (is_stalled ? KW_LOAD_STALLED : 0);
-}
-
-/* A worker can always use its share of the limit, because the others pass their turns on to their own runs. */
 static bool has_room(const struct kw_txn_run *run) {
-    const struct kw_txn_scheduler *scheduler = run->scheduler;
-    const struct kw_topology *topology = scheduler->worker->topology;
-    size_t limit = topology ? (size_t)topology->primary_count * (LOAD_PER_SHARD - scheduler->throttle) : SIZE_MAX;
-    unsigned load_class = load_class_of(run);
-    if (scheduler->load[load_class] * scheduler->worker->server->worker_count <= limit) return true;
-    return atomic_load(&total_load[load_class]) < limit;
+    return run->access == KW_TXN_ONE_STEP || kw_txn_load_has_room(run->scheduler, kw_txn_load_class(run));
 }
 
-static void set_load(struct kw_txn_run *run, size_t load) {
-    if (load == run->load) return;
-    if (!run->load) run->load_class = load_class_of(run);
-    run->scheduler->load[run->load_class] += load - run->load;
-    atomic_fetch_add(&total_load[run->load_class], load - run->load);
-    run->load = load;
+/*
+ * Unrelated batches have no key to queue up on, and rarely arrive in the same loop iteration. A busy worker therefore
+ * collects them for a fraction of the time that a commit takes, like the commit delay of a database.
+ */
+static void await_company(struct kw_txn_run *run) {
+    struct kw_txn_scheduler *scheduler = run->scheduler;
+    bool may_gain = run->batch.first && run->access == KW_TXN_LOCKS && !run->has_hot_key && !run->is_large;
+    if (!may_gain || run != TAILQ_FIRST(&run->line->waiters) || !kw_txn_load_is_busy(scheduler)) return;
+    if (TAILQ_EMPTY(&scheduler->gathering_lines))
+        scheduler->gathered_us = kw_worker_now_us(scheduler->worker) + scheduler->commit_us / GATHER_FRACTION;
+    set_list(run->line, &scheduler->gathering_lines);
+}
+
+uint64_t kw_txn_queue_end_gathering(struct kw_txn_scheduler *scheduler) {
+    if (kw_worker_now_us(scheduler->worker) >= scheduler->gathered_us) make_due(scheduler, &scheduler->gathering_lines);
+    return TAILQ_EMPTY(&scheduler->gathering_lines) ? UINT64_MAX : scheduler->gathered_us;
+}
+
+void kw_txn_queue_time_commit(const struct kw_txn_run *run) {
+    if (run->access != KW_TXN_LOCKS || run->is_large || kw_txn_program_of(run->txn)->needs_hops) return;
+    uint64_t sample_us = MIN(run->timing.elapsed_us, (uint64_t)MAX_COMMIT_US);
+    run->scheduler->commit_us = (7 * run->scheduler->commit_us + sample_us) / 8;
 }
 
 static void take_turn(struct kw_txn_run *run) {
     take_claims(run, false);
-    set_load(run, load_of(run));
+    kw_txn_load_add(run);
+    kw_txn_run_wake(run);
 }
 
-/* Adds the queued batches after `run` that could start with it. */
-static void gather(struct kw_txn_run *run) {
-    struct kw_txn_run *next;
-    for (struct kw_txn_run *other = TAILQ_NEXT(run, queue_entry); other; other = next) {
-        next = TAILQ_NEXT(other, queue_entry);
-        if (kw_txn_batch_attracts(run, other) && can_use(run, other->txn) &&
-            !unresponsive_among(run->scheduler, other->shards))
-            kw_txn_batch_absorb(run, other);
-    }
-}
-
-/* A batch waits for the end of the loop iteration, because others may arrive in the same one. */
+/* A batch waits at least for the end of the loop iteration, because others may arrive in the same one. */
 void kw_txn_queue_add(struct kw_txn_run *run) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    for (size_t i = 0; i < program->key_count; i++) kw_txn_queue_note_slot(run, program->keys[i]->slot);
-    if (!kw_txn_will_lock(run->txn)) {
-        kw_txn_run_wake(run);
-    } else if (!run->batch.first && !scheduler->queue_due && has_room(run) && can_use(run, run->txn)) {
+    run->shards = kw_txn_load_shards(scheduler->worker, program);
+    run->is_large = kw_txn_load_is_large(program);
+    if (kw_txn_will_lock(run->txn))
+        run->access = KW_TXN_LOCKS;
+    else if (run->shards.count > 1 && !program->writes)
+        run->access = KW_TXN_WATCHES;
+    bool would_overtake = scheduler->queue_due && run->access != KW_TXN_ONE_STEP;
+    if (!run->batch.first && !would_overtake && has_room(run) && !find_obstacle(run, run->txn)) {
         take_turn(run);
-        kw_txn_run_wake(run);
-    } else {
-        run->is_queued = true;
-        run->timing.locking_since_us = kw_worker_now_us(scheduler->worker);
-        TAILQ_INSERT_TAIL(&scheduler->queue, run, queue_entry);
-        scheduler->queue_due |= run->batch.first != NULL;
+        return;
     }
+    run->timing.locking_since_us = kw_worker_now_us(scheduler->worker);
+    LIST_REMOVE(run, entry);
+    TAILQ_INSERT_TAIL(&scheduler->queue, run, queue_entry);
+    join_meeting_line(run);
+    await_company(run);
 }
 
-static bool waits_for(const struct kw_txn_run *queued, const struct kw_txn_run *run) {
-    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    for (size_t i = 0; i < program->key_count && run->claims.len; i++) {
-        const struct kw_txn_key *key = kw_txn_program_find_key(kw_txn_program_of(queued->txn), program->keys[i]->name);
-        if (key && !is_available(run->scheduler, key->node.hash, use_of(queued, key))) return true;
-    }
-    return run->load && run->load_class == load_class_of(queued) && !has_room(queued);
-}
+/* ---- Departure */
 
-void kw_txn_queue_note_served(struct kw_txn_run *run) {
-    const struct kw_txn_run *head = TAILQ_FIRST(&run->scheduler->queue);
-    bool has_passed = head && head->arrived_us < run->arrived_us && head->arrived_us > run->scheduler->timed_out_us;
-    for (const struct kw_txn_run *earlier = head; has_passed && (earlier = LIST_NEXT(earlier, entry));)
-        has_passed = !earlier->job.client && !earlier->batch.first;
-    uint64_t arrived_us = has_passed && waits_for(head, run) ? head->arrived_us : run->arrived_us;
-    run->scheduler->served_us = MIN(run->scheduler->served_us, arrived_us);
-}
-
-static void restart_timeouts(struct kw_txn_scheduler *scheduler) {
-    struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); /* the latest arrival */
-    for (; run && run->arrived_us >= scheduler->served_us; run = LIST_NEXT(run, entry))
-        kw_txn_restart_timeout(run->txn, kw_worker_now_us(scheduler->worker));
-    scheduler->served_us = UINT64_MAX;
-}
-
-/* The oldest run keeps later ones away from the keys that it will lock, so that it cannot starve. */
-void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
-    struct kw_txn_run *next;
-    restart_timeouts(scheduler);
-    for (struct kw_txn_run *run = TAILQ_FIRST(&scheduler->queue); run; run = next) {
-        (void)drop_claims(run, false);
-        bool starts = has_room(run) && can_use(run, run->txn);
-        bool is_canceled =
-            starts && run->batch.first && unresponsive_among(scheduler, run->shards) && kw_txn_cancel(run->txn);
-        if (starts && run->batch.first && !is_canceled) gather(run);
-        if (starts && !is_canceled) take_turn(run);
-        if (!starts && run == TAILQ_FIRST(&scheduler->queue)) take_claims(run, true);
-        next = TAILQ_NEXT(run, queue_entry);
-        if (!starts) continue;
-        dequeue(run);
-        kw_txn_run_wake(run);
-    }
-    scheduler->queue_due = false;
+static void dequeue(struct kw_txn_run *run) {
+    if (!run->line) return;
+    move_to(run, NULL);
+    TAILQ_REMOVE(&run->scheduler->queue, run, queue_entry);
+    LIST_INSERT_HEAD(&run->scheduler->runs, run, entry);
 }
 
 void kw_txn_queue_leave(struct kw_txn_run *run) {
     dequeue(run);
-    bool frees_turn = drop_claims(run, false) || run->load > 0;
-    run->scheduler->queue_due |= frees_turn && !TAILQ_EMPTY(&run->scheduler->queue);
-    set_load(run, 0);
+    drop_claims(run, false);
+    kw_txn_load_remove(run);
     kw_str_deinit(&run->claims);
 }
 
 void kw_txn_queue_leave_home(struct kw_txn_run *run) {
-    if (run->spares_home) run->scheduler->queue_due |= drop_claims(run, true) && !TAILQ_EMPTY(&run->scheduler->queue);
+    if (run->spares_home) drop_claims(run, true);
     run->spares_home = false;
 }
 
+/* Ends the wait of a run that will send no step. */
+static void dismiss(struct kw_txn_run *run) {
+    kw_txn_queue_leave(run);
+    kw_txn_run_wake(run);
+}
+
+/* Adds the batches of one line that could start with `run`, from `other` on. */
+static void gather_from(struct kw_txn_run *run, struct kw_txn_run *other) {
+    struct kw_txn_run *next;
+    for (size_t skips = SKIPS_PER_MEMBER; other && skips > 0; other = next) {
+        next = TAILQ_NEXT(other, line_entry);
+        if (kw_txn_batch_attracts(run, other) && !find_obstacle(run, other->txn)) {
+            kw_txn_batch_absorb(run, other);
+            skips += SKIPS_PER_MEMBER;
+        } else {
+            skips--;
+        }
+    }
+}
+
+static void gather_line(struct kw_txn_run *run, uint64_t hash) {
+    const struct kw_txn_line *line = find_line(run->scheduler, hash);
+    if (line) gather_from(run, TAILQ_FIRST(&line->waiters));
+}
+
+static void start(struct kw_txn_run *run) {
+    struct kw_txn_run *follower = TAILQ_NEXT(run, line_entry);
+    struct kw_txn_time time = kw_txn_now(run->scheduler->worker);
+    if (kw_txn_is_overdue(run->txn, &time) || kw_txn_batch_regroup(run)) {
+        dismiss(run);
+        return;
+    }
+    dequeue(run);
+    if (run->batch.first) {
+        struct claim claim;
+        gather_from(run, follower);
+        for (size_t i = 0; claim_at(run, run->txn, i, &claim); i++) gather_line(run, claim.hash);
+        gather_line(run, meeting_hash(run));
+    }
+    take_turn(run);
+}
+
+/* Starts the line's first run, or finds out what it must wait for. */
+static void advance(struct kw_txn_line *line) {
+    struct kw_txn_run *run = TAILQ_FIRST(&line->waiters);
+    struct kw_txn_line *obstacle = find_obstacle(run, run->txn);
+    unsigned load_class = kw_txn_load_class(run);
+    set_list(line, NULL);
+    if (obstacle) {
+        move_to(run, obstacle);
+    } else if (has_room(run)) {
+        start(run);
+    } else if (load_class & KW_LOAD_STALLED && line->hash != meeting_hash(run)) {
+        join_meeting_line(run); /* the others in this line may not need that shard */
+    } else {
+        set_list(line, &run->scheduler->crowded_lines[load_class]);
+    }
+}
+
+/* The oldest run keeps later ones away from the keys that it will lock, so that it cannot starve. */
+static void admit_oldest(struct kw_txn_scheduler *scheduler) {
+    for (struct kw_txn_run *run; (run = TAILQ_FIRST(&scheduler->queue));) {
+        if (run->line->list == &scheduler->gathering_lines) return;
+        drop_claims(run, false);
+        if (!has_room(run) || find_obstacle(run, run->txn)) {
+            if (!(kw_txn_load_class(run) & KW_LOAD_STALLED)) take_claims(run, true);
+            return;
+        }
+        start(run);
+    }
+}
+
+void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
+    admit_oldest(scheduler);
+    for (unsigned load_class = 0; load_class < KW_LOAD_CLASSES; load_class++) {
+        const struct kw_txn_lines *crowded = &scheduler->crowded_lines[load_class];
+        while (!TAILQ_EMPTY(crowded) && kw_txn_load_has_room(scheduler, load_class)) advance(TAILQ_FIRST(crowded));
+    }
+    while (!TAILQ_EMPTY(&scheduler->due_lines)) advance(TAILQ_FIRST(&scheduler->due_lines));
+    scheduler->queue_due = false;
+}
+
+/* ---- Stalls */
+
 /* A run that waits for one shard or one holder must not hold back the clients that need neither. */
-static void check_stall(struct kw_txn_run *run, uint64_t unresponsive) {
-    struct kw_txn_scheduler *scheduler = run->scheduler;
+static void check_stall(struct kw_txn_run *run) {
+    struct kw_worker *worker = run->scheduler->worker;
     const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
-    uint64_t now_us = kw_worker_now_us(scheduler->worker);
-    uint64_t since_us = MAX(summary->overtaken_us, run->start_us);
+    uint64_t stalled_us = kw_txn_run_stalled_us(run), since_us = kw_worker_now_us(worker) - stalled_us;
     /* Unlike a time limit, a count of lost attempts adapts to the speed of the nodes. */
-    if (summary->conflicts >= CONFLICTS_PER_TURN) set_load(run, 0);
-    if (!run->start_us || now_us - since_us < KW_UNRESPONSIVE_US) return;
-    if (run->batch.count > 1 && kw_txn_cancel(run->txn)) kw_txn_run_wake(run);
+    if (summary->conflicts >= CONFLICTS_PER_TURN) kw_txn_load_remove(run);
+    if (stalled_us < KW_UNRESPONSIVE_US) return;
+    if (kw_txn_batch_regroup(run)) kw_txn_run_wake(run);
     kw_txn_queue_leave_home(run);
-    if (now_us - since_us < STALL_US || (!run->load && !run->claims.len)) return;
-    (void)drop_claims(run, false);
-    scheduler->stalled_shards |= run->shards & unresponsive;
-    bool is_blocked = summary->blocked_us >= since_us + STALL_US && !(run->shards & unresponsive);
+    if (stalled_us < KW_TXN_STALL_US) return;
+    drop_claims(run, false);
+    bool is_blocked = summary->blocked_us >= since_us + KW_TXN_STALL_US && !kw_txn_run_delayed_by(run);
     bool has_replied = !run->job.client && !run->batch.first;
-    if (is_blocked || has_replied ||
-        now_us - MAX(since_us, summary->served_us) >= kw_request_timeout_us(scheduler->worker))
-        kw_txn_queue_leave(run);
+    if (is_blocked || has_replied || stalled_us >= kw_request_timeout_us(worker)) kw_txn_load_remove(run);
 }
 
 void kw_txn_queue_tick(struct kw_txn_scheduler *scheduler) {
-    uint64_t unresponsive = unresponsive_among(scheduler, UINT64_MAX);
-    scheduler->stalled_shards &= unresponsive;
-    struct kw_txn_run *first = LIST_FIRST(&scheduler->runs);
-    for (struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) check_stall(run, unresponsive);
-    bool is_overloaded = false;
-    for (struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) {
-        is_overloaded |= kw_worker_now_us(scheduler->worker) - kw_txn_summary_of(run->txn)->late_us < STALL_US / 2;
-        if (!run->load || run->load_class == load_class_of(run)) continue;
-        set_load(run, 0);
-        set_load(run, load_of(run));
+    struct kw_txn_time time = kw_txn_now(scheduler->worker);
+    for (struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) check_stall(run);
+    for (struct kw_txn_run *run = TAILQ_FIRST(&scheduler->queue), *next; run; run = next) {
+        next = TAILQ_NEXT(run, queue_entry);
+        if (kw_txn_is_overdue(run->txn, &time)) dismiss(run);
     }
-    restart_timeouts(scheduler);
-    /* As in TCP, the limit falls multiplicatively while runs miss their deadlines, and then rises additively. */
-    if (is_overloaded)
-        scheduler->throttle += (MAX_THROTTLE - scheduler->throttle) / 4;
-    else
-        scheduler->throttle -=
-            first && scheduler->throttle > RECOVERY_PER_TICK ? RECOVERY_PER_TICK : scheduler->throttle;
+    /* A line's first run may be in another class by now. */
+    for (unsigned i = 0; i < KW_LOAD_CLASSES; i++) make_due(scheduler, &scheduler->crowded_lines[i]);
     scheduler->queue_due |= !TAILQ_EMPTY(&scheduler->queue);
 }

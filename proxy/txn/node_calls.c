@@ -122,13 +122,14 @@ static bool is_tracked(const struct kw_txn_transfer *transfer) {
 }
 
 static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struct kw_node *node, bool replicates) {
-    static const enum kw_link_kind kinds[2][2] = {{KW_LINK_SHARED, KW_LINK_SHARED3}, {KW_LINK_TXN, KW_LINK_TXN3}};
     const struct kw_txn_run *run = transfer->run;
     if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) return kw_watch_set_link(run->job.watches, node);
     if (is_tracked(transfer)) return kw_tracking_step_link(run->job.client, node, replicates);
     struct kw_link *watching = transfer->call->watch ? kw_watch_set_link(run->read_watches, node) : NULL;
     if (watching) return watching;
-    return kw_link_pick(node, kinds[replicates][kw_txn_program_of(run->txn)->resp == 3], 0);
+    int resp = kw_txn_program_of(run->txn)->resp;
+    if (replicates) return kw_txn_replication_link(run->scheduler, node, resp);
+    return kw_link_pick(node, resp == 3 ? KW_LINK_SHARED3 : KW_LINK_SHARED, 0);
 }
 
 /* Returns false if nothing was sent. `error` then has the reason, if the client should get one. */
@@ -137,7 +138,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_worker *worker = run->scheduler->worker;
     struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
     const struct kw_request write = {.slot = (int16_t)transfer->call->slot, .replicas = (uint8_t)run->replicas};
-    kw_txn_queue_note_slot(run, transfer->call->slot);
+    kw_txn_load_note_slot(run, transfer->call->slot);
     if (!node || node->failed) {
         (void)kw_node_outage_explain(worker, node, transfer->call->slot, error);
         return false;

@@ -1,7 +1,7 @@
 /*
  * A transaction's request is parked in pipeline->active from its arrival until its reply, where it holds back later
  * requests for any of its slots. The pass that finds nothing ahead of it starts it. The transactions that one pass
- * starts become one batch (group_commit.c), so they need not wait for each other.
+ * starts on the same slot become one batch (group_commit.c), so they need not wait for each other.
  */
 #include "base/alloc.h"
 #include "lua/client_scripts/script.h"
@@ -47,7 +47,9 @@ void kw_txn_enqueue(struct kw_txn_job *job) {
         .may_merge = !is_alone && !program->needs_hops && worker->server->may_lock,
         .only_reads = !program->writes && (!program->script_writes || job->expects_reads),
         .follows_all = is_alone || job->may_publish,
+        .max_batch_count = SIZE_MAX,
     };
+    if (queued->may_merge) queued->shape = kw_txn_reply_size_shape(program);
     for (size_t i = 0; i < program->key_count; i++) queued->slots[i] = program->keys[i]->slot;
     req->txn = queued;
     req->is_txn = true;
@@ -58,12 +60,16 @@ void kw_txn_enqueue(struct kw_txn_job *job) {
     kw_dispatch_park(req, 0);
 }
 
+/* Returns true if the transaction may share a batch with the others of this pass that it must keep its order with. */
+static bool joins_relatives(const struct kw_queued_txn *queued) {
+    return queued->may_merge && !queued->keeps_apart;
+}
+
 static bool may_start(const struct kw_txn_scheduler *scheduler, const struct kw_queued_txn *queued) {
     const struct kw_worker *worker = scheduler->worker;
     if (queued->follows_all && !queued->is_in_front) return false;
     if (queued->only_reads && worker->pass.reading_txns >= MAX_READING_TXNS) return false;
-    if (queued->may_merge && !kw_txn_batch_has_room(scheduler, queued)) return false;
-    return kw_order_may_start(worker, queued->slots, queued->slot_count, queued->may_merge);
+    return kw_order_may_start(worker, queued->slots, queued->slot_count, joins_relatives(queued));
 }
 
 /* Returns true if the transaction has started. */
@@ -74,22 +80,36 @@ static bool try_start(struct kw_txn_scheduler *scheduler, struct kw_request *req
         kw_txn_batch_submit(scheduler);
         previous = NULL;
     }
-    queued->is_in_front = !req->active_prev || (queued->may_merge && previous && previous->is_in_front &&
-                                                previous->job.client == req->active_prev);
-    queued->is_started = may_start(scheduler, queued);
-    if (!queued->is_started)
-        req->start_us = kw_worker_now_us(scheduler->worker); /* its own time has not begun */
-    else if (queued->may_merge)
+    bool follows_front = previous && previous->is_in_front && previous->job.client == req->active_prev;
+    queued->is_in_front = !req->active_prev || (joins_relatives(queued) && follows_front);
+    /* The time behind the client's earlier requests does not count, but the time in a canceled batch does. */
+    if (!queued->since_us)
+        queued->since_us = req->start_us;
+    else if (!queued->was_started)
+        queued->since_us = kw_worker_now_us(scheduler->worker);
+    req->start_us = queued->since_us;
+    if (!may_start(scheduler, queued)) return false;
+    if (queued->may_merge && !kw_txn_batch_has_room(scheduler, queued)) {
+        req->pipeline->needs_pass = true; /* it need not wait for the full batch, unless they share a slot */
+        return false;
+    }
+    queued->is_started = queued->was_started = true;
+    queued->is_in_front &= joins_relatives(queued);
+    if (queued->may_merge)
         kw_txn_batch_add(scheduler, queued);
     else
         kw_txn_scheduler_start(scheduler->worker, &queued->job);
-    return queued->is_started;
+    return true;
 }
 
 void kw_txn_pass(struct kw_request *req) {
-    const struct kw_queued_txn *queued = req->txn;
+    struct kw_queued_txn *queued = req->txn;
     struct kw_worker *worker = queued->worker;
-    bool is_merged = !queued->is_started && try_start(kw_txn_scheduler_of(worker), req) && queued->may_merge;
+    bool is_merged = false;
+    if (!queued->is_started) {
+        is_merged = try_start(kw_txn_scheduler_of(worker), req) && joins_relatives(queued);
+        queued->keeps_apart = false;
+    }
     worker->pass.reading_txns += queued->is_started && queued->only_reads && !is_merged;
     kw_order_note_txn(worker, req, queued->slots, queued->slot_count, is_merged);
 }

@@ -4,7 +4,7 @@
  *
  * WAIT counts any replica, so INFO follows it to show which ones have acknowledged. A link has one such round in
  * flight, and repeats it until its steps are done. Later steps share the round after that: if they joined earlier, a
- * lagging replica would never reach the awaited offset.
+ * lagging replica would never reach the awaited offset. WAIT blocks its link, so they use another one if they can.
  *
  * Each round uses the current set, so a wait ends when the leader removes a member. The last member may lag instead.
  * The primary then reports the offset without which it is not promoted.
@@ -20,6 +20,7 @@
 #include "proxy/upstream/upstream.h"
 
 enum {
+    MAX_LINKS = 4, /* to one node */
     ROUND_MS = 200,
     LAGGING_ROUND_MS = 20,
     UNLISTED_US = 3 * 1000 * 1000, /* the leader removes a disconnected member sooner */
@@ -231,6 +232,28 @@ static int send_round(struct kw_txn_replication *replication) {
     if (!err) err = kw_link_send_command(link, &status, lags ? "INFO replication keyway" : "INFO replication");
     if (!err) link->tail->context = replication;
     return err;
+}
+
+struct kw_link *kw_txn_replication_link(struct kw_txn_scheduler *scheduler, struct kw_node *node, int resp) {
+    enum kw_link_kind kind = resp == 3 ? KW_LINK_TXN3 : KW_LINK_TXN;
+    const struct kw_txn_replication *oldest = NULL;
+    struct kw_link *unblocked = NULL;
+    bool is_connecting = false;
+    for (unsigned i = 0; i < node->link_count[kind]; i++) {
+        struct kw_link *link = node->links[kind][i];
+        is_connecting |= link->state != KW_LINK_READY;
+        if (link->state != KW_LINK_READY || link->paused || link->held) continue;
+        const struct kw_txn_replication *round = *find(&scheduler->confirming, link);
+        if (!round) round = *find(&scheduler->replications, link);
+        if (round && !round->covered && round->later) return link; /* the step can share a round that starts now */
+        if (!round && !unblocked) unblocked = link;
+        if (round && (!oldest || round->start_us < oldest->start_us)) oldest = round;
+    }
+    if (unblocked) return unblocked;
+    if (!oldest) return kw_link_pick(node, kind, 0);
+    /* A handshake takes longer than a round, so the new link is for later steps. */
+    if (!is_connecting && node->link_count[kind] < MAX_LINKS) kw_link_add_spare(node, kind);
+    return oldest->link;
 }
 
 void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *link) {

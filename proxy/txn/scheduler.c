@@ -2,6 +2,7 @@
 #include "proxy/txn/scheduler.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -35,6 +36,11 @@ struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
                                 worker->clock.paused_us, worker->txn && worker->txn->throttle};
 }
 
+uint64_t kw_txn_elapsed_us(struct kw_worker *worker, uint64_t since_us) {
+    uint64_t now_us = kw_worker_now_us(worker);
+    return now_us > since_us ? now_us - since_us : 0;
+}
+
 static void on_timer(uv_timer_t *timer) {
     struct kw_txn_scheduler *scheduler = timer->data;
     scheduler->timer_fired = true;
@@ -46,8 +52,8 @@ struct kw_txn_scheduler *kw_txn_scheduler_of(struct kw_worker *worker) {
     struct kw_txn_scheduler *scheduler = kw_calloc(1, sizeof(*scheduler));
     scheduler->worker = worker;
     scheduler->completed_tail = &scheduler->completed;
-    scheduler->timer_us = scheduler->served_us = UINT64_MAX;
-    TAILQ_INIT(&scheduler->queue);
+    scheduler->timer_us = UINT64_MAX;
+    kw_txn_queue_init(scheduler);
     STAILQ_INIT(&scheduler->due);
     STAILQ_INIT(&scheduler->held);
     uv_timer_init(&worker->loop, &scheduler->timer);
@@ -133,9 +139,14 @@ void kw_txn_run_wake(struct kw_txn_run *run) {
     STAILQ_INSERT_TAIL(&run->scheduler->due, run, due_entry);
 }
 
+uint64_t kw_txn_run_stalled_us(const struct kw_txn_run *run) {
+    if (!run->start_us) return 0;
+    return kw_txn_elapsed_us(run->scheduler->worker, MAX(kw_txn_summary_of(run->txn)->overtaken_us, run->start_us));
+}
+
 struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas) {
     struct kw_txn_run *run = kw_malloc(sizeof(*run));
-    *run = (struct kw_txn_run){.scheduler = scheduler, .txn = txn, .arrived_us = kw_worker_now_us(scheduler->worker)};
+    *run = (struct kw_txn_run){.scheduler = scheduler, .txn = txn};
     run->replicas = required_replicas(scheduler->worker, replicas);
     LIST_INSERT_HEAD(&scheduler->runs, run, entry);
     return run;
@@ -161,8 +172,8 @@ static void log_outcome(const struct kw_txn *txn) {
 }
 
 void kw_txn_run_free(struct kw_txn_run *run) {
-    LIST_REMOVE(run, entry);
     kw_txn_queue_leave(run);
+    LIST_REMOVE(run, entry);
     log_outcome(run->txn);
     run->scheduler->worker->stats.txn_recoveries +=
         kw_txn_summary_of(run->txn)->recovered && !kw_txn_summary_of(run->txn)->parked;
@@ -239,6 +250,8 @@ void kw_txn_finish_request(struct kw_worker *worker, const struct kw_txn_job *jo
         job->on_reply(job->ctx, reply);
         return;
     }
+    if (client->is_txn && client->txn->may_merge && summary->ran)
+        kw_txn_reply_size_record(client->txn->shape, reply->len);
     if (client->state == KW_REQ_PARKED) kw_dispatch_remove(client); /* it has held its place in the pipeline */
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
     kw_stats_time(&worker->stats, client->cmd, total_us);
@@ -270,7 +283,7 @@ static bool may_use_outdated_name(const struct kw_txn_run *run) {
            (!run->job.client->ns || run->job.client->ns == KW_NAMESPACE_FAMILIES);
 }
 
-/* A replay starts a new transaction with a new timeout. One that has waited long enough is left to time out instead. */
+/* A transaction that has waited long enough is left to time out, instead of being replayed forever. */
 static bool is_overdue(const struct kw_txn_run *run) {
     struct kw_worker *worker = run->scheduler->worker;
     uint64_t deadline_us = run->job.client->start_us + run->timing.commands_us + kw_request_timeout_us(worker);
@@ -304,22 +317,28 @@ static void try_watch_renewal(struct kw_txn_run *run) {
     kw_watch_renewal_start(client);
 }
 
+/* A read that resorts to locks can wait for them for a long time, while other reads need its links. */
+static void return_read_links(struct kw_txn_run *run) {
+    if (!run->read_watches || !kw_txn_is_locking(run->txn) || !kw_txn_will_lock(run->txn)) return;
+    kw_watch_set_free(run->read_watches);
+    run->read_watches = NULL;
+    kw_txn_load_remove(run);
+}
+
 static void drive(struct kw_txn_run *run) {
     KW_ASSERT(run->due);
     if (withdraws(run)) return;
     struct kw_txn_time time = kw_txn_now(run->scheduler->worker);
     const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
     if (!run->start_us) run->start_us = time.now_us;
+    if (run->batch.first) kw_txn_batch_review(run);
+    return_read_links(run);
     for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
     if (run->timing.locking_since_us) run->timing.lock_us += time.now_us - run->timing.locking_since_us;
     run->timing.locking_since_us = kw_txn_is_locking(run->txn) ? time.now_us : 0;
     struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
     run->timing.elapsed_us = time.now_us - run->start_us;
-    if (summary->served_us != run->served_us || (reply && (summary->ran || reply->data[0] != '-')))
-        kw_txn_queue_note_served(run);
-    else if (reply && time.now_us - run->arrived_us >= kw_request_timeout_us(run->scheduler->worker))
-        run->scheduler->timed_out_us = time.now_us;
-    run->served_us = summary->served_us;
+    if (reply && summary->ran) kw_txn_queue_time_commit(run);
     if (run->batch.first) kw_txn_batch_report(run, reply);
     if (reply && summary->may_restart) try_watch_renewal(run);
     if (reply && run->job.client) deliver_reply(run, reply);
@@ -365,6 +384,8 @@ void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn_options options = kw_txn_default_options(worker, job->client->replicas);
     struct kw_txn_time time = kw_txn_now(worker);
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
+    /* The pop of a blocked client follows a wait of any length. */
+    if (!job->on_reply) options.waited_us = kw_txn_elapsed_us(worker, job->client->start_us);
     options.takes_token = job->takes_token;
     options.token_levels = job->token_levels;
     options.expects_reads = job->expects_reads;
@@ -393,7 +414,7 @@ static void wake_due_runs(struct kw_txn_scheduler *scheduler) {
     scheduler->timer_us = UINT64_MAX;
     scheduler->waits_due = true;
     for (struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) {
-        uint64_t wake_us = run->is_queued ? UINT64_MAX : kw_txn_wake_us(run->txn);
+        uint64_t wake_us = kw_txn_wake_us(run->txn);
         if (wake_us <= now_us) {
             kw_txn_run_wake(run);
         } else if (wake_us < next_us) {
@@ -417,6 +438,8 @@ void kw_txn_scheduler_process(struct kw_worker *worker) {
     if (scheduler->timer_fired) wake_due_runs(scheduler);
     if (scheduler->waits_due) arm_timer(scheduler, kw_txn_waits_drive(scheduler));
     if (scheduler->pipelined.first) kw_txn_batch_submit(scheduler);
+    uint64_t gathered_us = kw_txn_queue_end_gathering(scheduler);
+    arm_timer(scheduler, MAX(gathered_us, kw_worker_now_us(worker) + 1000)); /* not worth polling the loop for */
     while (!STAILQ_EMPTY(&scheduler->due) || scheduler->queue_due) {
         struct kw_txn_run *run = STAILQ_FIRST(&scheduler->due);
         if (run) {
@@ -461,12 +484,13 @@ enum kw_txn_script_state kw_txn_scheduler_kill_scripts(struct kw_server *server)
 }
 
 bool kw_txn_scheduler_is_busy(const struct kw_worker *worker) {
-    return worker->txn && !LIST_EMPTY(&worker->txn->runs);
+    return worker->txn && (!LIST_EMPTY(&worker->txn->runs) || !TAILQ_EMPTY(&worker->txn->queue));
 }
 
 void kw_txn_scheduler_abandon(struct kw_worker *worker) {
     if (!kw_txn_scheduler_is_busy(worker)) return;
     kw_txn_transfers_drop_held(worker->txn);
+    while (!TAILQ_EMPTY(&worker->txn->queue)) kw_txn_queue_leave(TAILQ_FIRST(&worker->txn->queue));
     for (struct kw_txn_run *run = LIST_FIRST(&worker->txn->runs); run; run = LIST_NEXT(run, entry)) {
         kw_txn_queue_leave(run);
         kw_txn_abandon(run->txn);
@@ -481,6 +505,7 @@ void kw_txn_scheduler_tick(struct kw_worker *worker) {
     if (sweeps) kw_txn_recovery_sweep(kw_txn_scheduler_of(worker));
     if (!worker->txn) return;
     kw_txn_handover_update(worker);
+    kw_txn_load_tick(worker->txn);
     kw_txn_queue_tick(worker->txn);
     check_long_scripts(worker);
     kw_txn_waits_tick(worker->txn);
@@ -494,9 +519,9 @@ void kw_txn_scheduler_stop(struct kw_worker *worker) {
 void kw_txn_scheduler_deinit(struct kw_worker *worker) {
     struct kw_txn_scheduler *scheduler = worker->txn;
     if (!scheduler) return;
-    KW_ASSERT(LIST_EMPTY(&scheduler->runs)); /* they count as asynchronous requests, which the worker waits for */
+    KW_ASSERT(!kw_txn_scheduler_is_busy(worker)); /* runs count as asynchronous requests, which the worker waits for */
     kw_txn_waits_deinit(scheduler);
-    kw_table_deinit(&scheduler->claims);
+    kw_table_deinit(&scheduler->lines);
     kw_free(scheduler);
     worker->txn = NULL;
 }

@@ -199,6 +199,9 @@ static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
         if (node->links[kind][i]->paused || node->links[kind][i]->held) return; /* still needed */
     }
     struct kw_link *last = node->links[kind][count - 1];
+    /* Transactions use several links in normal operation, and each is idle between two steps. */
+    bool is_for_steps = kind == KW_LINK_TXN || kind == KW_LINK_TXN3;
+    if (is_for_steps && kw_worker_now_us(node->worker) - last->last_read_us < SURPLUS_IDLE_US) return;
     if (!last->head && kw_link_has_connected(last)) kw_link_close(last, "no longer needed");
 }
 
@@ -221,6 +224,10 @@ static void remove_from_idle(struct kw_link *link) {
 
 static bool may_add_dedicated(struct kw_node *node) {
     return may_connect(node) && !kw_login_refusal(node, true) && kw_upstream_has_spare_fd(node);
+}
+
+void kw_link_add_spare(struct kw_node *node, enum kw_link_kind kind) {
+    if (may_add_dedicated(node)) add_link(node, kind);
 }
 
 static bool is_idle(const struct kw_link *link) {

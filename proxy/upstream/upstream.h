@@ -273,6 +273,8 @@ void kw_node_close_links(struct kw_node *node, const char *why);
 
 /* Returns a shared link, or NULL while the node is unreachable (see node->last_error). */
 struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id);
+/* Opens another shared link, unless the node or the proxy has no room for it. */
+void kw_link_add_spare(struct kw_node *node, enum kw_link_kind kind);
 /*
  * Like kw_link_pick(), but returns a link on which no other client has a request in flight. A command with
  * KW_TRAIT_SUSPENDS would delay them all. Its client's later requests use the same link, so they stay pipelined and in

@@ -173,7 +173,7 @@ class SharedKey(ContentionTest):
 
     @pytest.mark.slow
     def test_large_pipelines_on_shared_keys_do_not_time_out(self):
-        proxy = self.ready_proxy(**{"request-timeout": 5000})
+        proxy = self.ready_proxy(**{"request-timeout": 20000})
         self.addCleanup(proxy.stop)
 
         def run(number):
@@ -290,6 +290,116 @@ class Overload(ContentionTest):
         held()
 
 
+class Batches(ContentionTest):
+    def pair(self, *shards):
+        return multi(*[("INCR", self.user(shard)) for shard in shards])
+
+    def send_all(self, transactions):
+        """Each has its own client. Returns a function for each reply, once the proxy has read them all."""
+        clients, before = [self.client() for _ in transactions], self.stat("requests_waiting")
+        replies = [send(client, commands) for client, commands in zip(clients, transactions)]
+        wait_until(lambda: self.stat("requests_waiting") == before + len(clients), what="the proxy to read all transactions")
+        return replies
+
+    def outlast_stall_detection(self):
+        self.assertIsNone(self.c("BLPOP", self.user(PARTICIPANT), 0.7))
+
+    def test_batches_survive_a_stall(self):
+        for stalled in (self.home, self.other):
+            with self.subTest(is_home=stalled is self.home):
+                self.heat(self.score)
+                steps, scores = self.other.calls("kw.step"), [self.score(self.user(OTHER)) for _ in range(150)]
+                stalled.freeze()
+                try:
+                    replies = self.send_all(scores)
+                    self.outlast_stall_detection()
+                finally:
+                    stalled.thaw()
+                self.assertEqual([reply() for reply in replies], [[1, b"1"]] * 150)
+                self.assertLess(self.other.calls("kw.step") - steps, 100)
+
+    def test_a_pipeline_regroups_around_a_stalled_shard(self):
+        client, steps = self.client(), self.other.calls("kw.step")
+        self.heat(self.score)
+        self.freeze(self.other)
+        send(client, [command for shard in (PARTICIPANT, OTHER) * 50 for command in multi(("INCR", self.user(shard)), ("INCR", self.a))])
+        self.assertEqual(client.read_n(4)[-1], [1, 101])
+        self.outlast_stall_detection()
+        self.thaw(self.other)
+        self.assertEqual(client.read_n(396)[3::4], [[1, count] for count in range(102, 201)])
+        self.assertLess(self.other.calls("kw.step") - steps, 75)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_stalled_shard_locks_no_keys_of_unrelated_transactions(self):
+        keys, client = [self.user(PARTICIPANT), self.user(OTHER)], self.client()
+        self.freeze(self.home)
+        reply = send(client, self.transfers["MULTI"] + multi(*[("INCR", key) for key in keys]))
+        wait_until(lambda: self.c("MGET", *keys) == [b"1", b"1"], what="the transaction on the healthy shards")
+        self.thaw(self.home)
+        self.assertEqual(reply(), [1, 1])
+
+    @pytest.mark.asan
+    def test_unrelated_clients_on_the_same_shards_share_commits(self):
+        merged, clients = self.stat("cross_slot_merged"), [self.client() for _ in range(40)]
+
+        def have_merged():
+            transactions = [self.pair(PARTICIPANT, OTHER) for _ in clients]
+            replies = [send(client, commands) for client, commands in zip(clients, transactions)]
+            self.assertEqual([reply() for reply in replies], [[1, 1]] * len(clients))
+            return self.stat("cross_slot_merged") - merged >= 100
+
+        wait_until(have_merged, 30, "transactions to be merged")
+
+    @pytest.mark.asan
+    def test_a_locked_key_delays_no_unrelated_member(self):
+        client, keys = self.coordinator_client(), [self.user(shard) for shard in (OTHER, PARTICIPANT) * 20]
+        client.pipeline([("GET", self.a)] * 200)  # small replies widen its window of requests
+        held = self.hold_after_commit(self.transfers["MULTI"])
+        others = [command for pair in zip(keys[::2], keys[1::2]) for command in multi(*[("INCR", key) for key in pair])]
+        send(client, multi(("INCR", self.user(OTHER)), ("INCR", self.b)) + others)
+        wait_until(lambda: self.c("MGET", *keys) == [b"1"] * 40, what="the other transactions")
+        self.thaw(self.home)
+        held()
+        self.assertEqual(client.read_n(84)[3::4], [[1, 131]] + [[1, 1]] * 20)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_large_replies_limit_a_batch(self):
+        value, steps = b"x" * 300000, self.participant.calls("kw.step")
+        self.c.ok("SET", self.board, value)
+        replies = self.c.pipeline(multi(("GET", self.board), ("INCR", self.b)) * 46)
+        self.assertTrue(replies[3::4] == [[value, count] for count in range(101, 147)])
+        self.assertGreaterEqual(self.participant.calls("kw.step") - steps, 20)  # a batch of 16, and then batches of 3
+
+    @pytest.mark.asan
+    def test_reads_share_a_few_connections(self):
+        def accepted():
+            return int(self.participant.info("stats")["total_connections_received"])
+
+        before, healthy = accepted(), multi(("GET", self.user(OTHER)), ("GET", self.b))
+        self.home.freeze()
+        try:
+            replies = self.send_all([multi(("GET", self.a), ("GET", self.b))] * 400)
+            self.assertEqual(self.c.pipeline(healthy)[-1], [None, b"100"])
+        finally:
+            self.home.thaw()
+        self.assertEqual([reply() for reply in replies], [[b"100", b"100"]] * 400)
+        self.assertLess(accepted() - before, 100)
+
+    def test_steps_do_not_queue_behind_a_wait(self):
+        self.freeze(self.home)
+        replies = []
+
+        def wait_side_by_side():
+            replies.append(send(self.client(), self.pair(HOME, PARTICIPANT)))
+            return blocked_clients(self.home) >= 3
+
+        wait_until(wait_side_by_side, what="steps on three connections")
+        self.thaw(self.home)
+        self.assertEqual([reply() for reply in replies], [[1, 1]] * len(replies))
+
+
 class LongScript(FaultTest):
     @pytest.mark.core
     @pytest.mark.long
@@ -354,14 +464,6 @@ class DistantReplica(FaultTest):
         self.relay.seconds = 0
         self.assertEqual([client.read() for client in clients], [1] * len(clients))
 
-    def test_a_slow_queue_does_not_time_out_while_it_moves(self):
-        self.relay.seconds = 1.2
-        client = self.client()
-        self.addCleanup(client, "CONFIG", "SET", *client("CONFIG", "GET", "request-timeout"))
-        client.ok("CONFIG", "SET", "request-timeout", 5000)
-        script = [("EVAL", TRANSFER, 2, self.cluster.key(HOME, "from"), self.cluster.key(PARTICIPANT, "to"))]
-        self.assertNoErrors([reply() for reply in [send(self.enterContext(self.proxy.client(timeout=60)), script) for _ in range(8)]])
-
     def queue_transfers(self, proxy, count):
         """Each has its own client, and all use the same keys. Returns the clients, once the proxy has their scripts."""
         clients = [self.enterContext(proxy.client(timeout=60)) for _ in range(count)]
@@ -371,16 +473,21 @@ class DistantReplica(FaultTest):
             wait_until(lambda: admin("CLIENT", "LIST").count(b"cmd=eval") >= count, what="the proxy to read all scripts")
         return clients
 
-    def test_the_queue_of_another_proxy_restarts_the_timeout(self):
-        busy, other = self.ready_proxy(workers=8), self.ready_proxy(**{"request-timeout": 3000})
-        self.addCleanup(busy.stop)
-        self.addCleanup(other.stop)
-        self.relay.seconds = 0.4
-        clients = self.queue_transfers(busy, 16) + self.queue_transfers(other, 3)
-        self.assertNoErrors([client.read() for client in clients])
+    def test_a_queue_that_moves_does_not_extend_the_timeout(self):
+        """The whole queue would take at least 50 seconds."""
+        proxy, source = self.ready_proxy(**{"workers": 2, "request-timeout": 3000}), self.cluster.key(HOME, "from")
+        self.addCleanup(proxy.stop)
+        self.client().ok("SET", source, 0)
+        began = time.monotonic()
+        replies = [client.read() for client in self.queue_transfers(proxy, 200)]
+        self.assertLess(time.monotonic() - began, 15)
+        committed = sum(isinstance(reply, int) for reply in replies)
+        timed_out = sum("TIMEOUT" in str(reply) for reply in replies)
+        self.assertTrue(committed and timed_out, replies)
+        self.assertIn(int(self.client().ok("GET", source)) // -30, range(committed, len(replies) - timed_out + 1))
 
     def test_a_hot_restart_waits_for_a_queue_that_moves(self):
-        proxy = self.ready_proxy(**{"workers": 2, "request-timeout": 4000, "hot-restart-timeout": 3, "shutdown-timeout": 1})
+        proxy = self.ready_proxy(**{"workers": 2, "hot-restart-timeout": 3, "shutdown-timeout": 1})
         self.addCleanup(proxy.stop)
         clients = self.queue_transfers(proxy, 30)
         old = upgrade(proxy)

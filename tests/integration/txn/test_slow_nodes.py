@@ -1,4 +1,4 @@
-"""Slow nodes delay transactions, but fail none. A crashed proxy's locks are still released in bounded time."""
+"""Slow nodes delay transactions, but all commit. A crashed proxy's locks are still released in bounded time."""
 
 import contextlib
 import select
@@ -17,7 +17,7 @@ from held_transactions import OTHER, PARTICIPANT, FaultTest, has_locks, multi, s
 @pytest.mark.slow
 class CpuQuota(FaultTest):
     def check_large_pipelines(self, key_count):
-        proxies = [self.ready_proxy(**{"workers": 3, "request-timeout": 5000}) for _ in range(2)]
+        proxies = [self.ready_proxy(**{"workers": 3, "request-timeout": 60000}) for _ in range(2)]
         for proxy in proxies:
             self.addCleanup(proxy.stop)
         replies = []

@@ -5,8 +5,8 @@
  * serializable order, and leave nothing behind. Each mutation removes one rule of the protocol, and must cause a
  * violation.
  *
- * In some worlds, batches are merged, and are canceled at any moment. Their members then run alone. In others, scripts
- * run on copies of their keys.
+ * In some worlds, batches are merged, and are canceled at any moment. Their members then merge again, or run alone. In
+ * others, scripts run on copies of their keys.
  *
  * In some worlds, keys expire. No key may do so in the middle of a transaction, or lose its expiry time. A step that is
  * repeated after a failover can then have another result, and the client must get the one that lasts.
@@ -47,6 +47,7 @@ enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
 enum { MAX_STEP_BYTES = 2048 }; /* only the journal of a script that hops forever makes a step larger */
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
+enum { TIMEOUT_US = 2000 * MS };
 
 static const char *const keys[KEYS] = {"p:{a}1", "q:{a}2", "p:{b}1", "p:{c}1", "q:{d}1"};
 static const char stream[] = "p:{c}stream"; /* model.lua has the same name */
@@ -74,7 +75,7 @@ struct client {
     uint64_t start_us; /* UINT64_MAX once it has started */
     struct kw_str reply;
     bool is_replicated, writes_stream;
-    uint64_t sent_us, replied_us;
+    uint64_t sent_us, replied_us; /* the first is that of its first run */
     bool is_multi, may_merge;
     unsigned run_number;                 /* of its latest run */
     size_t first_command, command_count; /* in that run's program */
@@ -85,6 +86,7 @@ struct run {
     struct client *client; /* NULL for a recovery and for a merged batch */
     unsigned number, proxy, outstanding;
     uint64_t stalled_until_us;
+    uint64_t deadline_us; /* after which it must not start an attempt; 0 once it has committed, and in a recovery */
     bool crashed;
 };
 
@@ -140,6 +142,7 @@ static enum sabotage {
     NO_BARRIER,
     SILENCE_IGNORED,
     CANCELED_LATE,
+    TIMEOUT_RESTARTED,
     START_UNSAVED,
     HANG_UNLOGGED
 } sabotage;
@@ -424,16 +427,17 @@ static struct kw_txn_options new_options(void) {
     struct kw_txn_options options = {.cluster = {.shard_of = known_shard_of, .locking = locking},
                                      .hop_script = kw_lua_hop_script(),
                                      .read_script = kw_lua_read_script(),
-                                     .timeout_us = 2000ULL * MS,
+                                     .timeout_us = TIMEOUT_US,
                                      .durable = world.durable};
     snprintf(options.name, sizeof(options.name), "run%u", ++world.run_count);
     return options;
 }
 
-static void add_run(struct kw_txn *txn, struct client *client, unsigned proxy) {
+static struct run *add_run(struct kw_txn *txn, struct client *client, unsigned proxy) {
     struct run *run = world.runs;
     while (run->txn) assert_true(++run < world.runs + MAX_RUNS);
     *run = (struct run){.txn = txn, .client = client, .number = world.run_count, .proxy = proxy};
+    return run;
 }
 
 static void add_get(struct kw_txn_program *program, const char *key) {
@@ -497,7 +501,9 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
     options.expects_home &= !options.copies_keys;
     if (options.copies_keys || options.is_merged) program.home_key = random_below((unsigned)program.key_count);
     client->start_us = UINT64_MAX;
-    client->sent_us = world.now_us;
+    if (!client->sent_us) client->sent_us = world.now_us;
+    if (sabotage != TIMEOUT_RESTARTED) options.waited_us = world.now_us - client->sent_us;
+    client->first_command = 0;
     client->run_number = world.run_count;
     client->command_count = program.command_count;
     if (client == world.clients && world.killer.exists) {
@@ -513,6 +519,7 @@ static void start_client(struct client *client) {
     options.is_merged = client->may_merge;
     struct kw_txn *txn = new_txn(client, options);
     unsigned members = 1;
+    uint64_t newest_us = client->sent_us;
     for (struct client *other = world.clients; other < world.clients + TRANSACTIONS && options.is_merged; other++) {
         if (!other->may_merge || other->start_us == UINT64_MAX || members == MAX_MEMBERS || random_below(2)) continue;
         struct kw_txn *later = new_txn(other, options);
@@ -520,8 +527,10 @@ static void start_client(struct client *client) {
         kw_txn_absorb(txn, later);
         kw_txn_free(later);
         members++;
+        if (other->sent_us > newest_us) newest_us = other->sent_us;
     }
-    add_run(txn, options.is_merged ? NULL : client, random_below(PROXIES));
+    struct run *run = add_run(txn, options.is_merged ? NULL : client, random_below(PROXIES));
+    run->deadline_us = newest_us + TIMEOUT_US + TIMEOUT_US / KW_TXN_GRACE_FRACTION;
 }
 
 static void set_reply(struct client *client, const struct run *run, const struct kw_str *reply) {
@@ -537,8 +546,9 @@ static bool is_member(const struct client *client, const struct run *run) {
 static void restart_members(const struct run *run) {
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
         if (!is_member(client, run)) continue;
-        client->may_merge = false;
-        client->start_us = after(2 * MS);
+        client->may_merge = random_below(2);
+        client->run_number = 0;
+        client->start_us = after(fault_occurs(10) ? TIMEOUT_US : 2 * MS); /* it queues up again */
         totals.cancellations++;
     }
 }
@@ -604,8 +614,12 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
 static void drive(struct run *run) {
     struct kw_txn_time time = now();
     if (!run->crashed && world.now_us >= run->stalled_until_us) {
-        cancel_at_random(run, 1);
+        cancel_at_random(run, kw_txn_summary_of(run->txn)->refusals ? 20 : 1);
+        unsigned attempts = kw_txn_summary_of(run->txn)->attempts;
         for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) send_call(run, call);
+        if (kw_txn_is_committed(run->txn)) run->deadline_us = 0;
+        if (run->deadline_us && world.now_us > run->deadline_us && kw_txn_summary_of(run->txn)->attempts > attempts)
+            world.violation = "an attempt has started after its request's deadline";
         const struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
         if (reply && run->client) set_reply(run->client, run, reply);
         report_to_members(run, reply);
@@ -1046,6 +1060,7 @@ static void test_every_rule_is_needed(void **state) {
          "memory[part] = memory[part] or value return memory[part] end",
          NONE},
         {"a batch is canceled only if it cannot have run", "", CANCELED_LATE},
+        {"the members of a canceled batch keep their deadlines", "", TIMEOUT_RESTARTED},
         {"the home slot is released first", "", HOME_RELEASED_LAST},
         {"each step is replicated before the next one", "", NO_WAIT},
         {"a repeated step waits for the first one's writes", "", NO_BARRIER},
