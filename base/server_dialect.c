@@ -26,6 +26,7 @@ static const struct {
     [KW_DIALECT_ADJACENT_QUOTES] = {NEVER, VERSION(9, 0)},
     [KW_DIALECT_STRICT_CRLF] = {NEVER, VERSION(9, 0)},
     [KW_DIALECT_FLUSH_SUSPENDS] = {VERSION(7, 4), NEVER},
+    [KW_DIALECT_EVICTS_LOADED] = {VERSION(7, 4), NEVER},
 };
 
 static atomic_uint features;

@@ -4,8 +4,9 @@
 #include "base/base.h"
 
 struct kw_script_entry {
-    uint64_t key;  /* 0 marks a free entry */
-    uint64_t used; /* when the script was last called, in the caller's unit */
+    uint64_t key;     /* 0 marks a free entry */
+    uint64_t used;    /* when the script was last called, in the caller's unit */
+    uint64_t used_us; /* the same as a time, if the caller needs that */
 };
 
 struct kw_script_set {

@@ -148,16 +148,16 @@ bool kw_locked_recently(const struct kw_node *node) {
 static void on_module_info(struct kw_link *link, struct kw_request *req, const char *head KW_UNUSED,
                            size_t len KW_UNUSED) {
     char *info = kw_request_copy_reply(req);
-    link->node->has_paused_keys = strstr(info, "families_paused:1") != NULL;
+    link->node->pause.has_paused_keys = strstr(info, "families_paused:1") != NULL;
     kw_free(info);
 }
 
 /* A family change causes the same rejection as a lock, so only the node can tell which one a request waits for. */
 static void check_family_pause(struct kw_node *node, uint64_t now_us) {
     static const struct kw_reply_handler handler = {.reply = on_module_info, .keeps_reply = true};
-    if (now_us - node->pause_checked_us < PAUSE_CHECK_US) return;
-    if (now_us - node->pause_checked_us >= RECENT_US) node->has_paused_keys = false;
-    node->pause_checked_us = now_us;
+    if (now_us - node->pause.checked_us < PAUSE_CHECK_US) return;
+    if (now_us - node->pause.checked_us >= RECENT_US) node->pause.has_paused_keys = false;
+    node->pause.checked_us = now_us;
     struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
     if (link) (void)kw_link_send_command(link, &handler, "INFO keyway");
 }
@@ -168,7 +168,7 @@ void kw_locked_reply_timeout(const struct kw_node *node, struct kw_request *req)
     static const char paused[] = "-TRYAGAIN A key family was still changing after 'request-timeout'. The command did "
                                  "not run. Check the log of the metadata leader.\r\n";
     struct kw_worker *worker = node->worker;
-    bool is_paused = node->has_paused_keys && kw_worker_now_us(worker) - node->pause_checked_us < RECENT_US;
+    bool is_paused = node->pause.has_paused_keys && kw_worker_now_us(worker) - node->pause.checked_us < RECENT_US;
     const char *text = is_paused ? paused : locked;
     if (req->slot >= 0 && kw_slots_is_open(worker, (unsigned)req->slot))
         kw_request_reply_error(worker, req, KW_STILL_MIGRATING, req->slot);

@@ -203,6 +203,7 @@ static bool load_script(struct kw_link *link, struct kw_request *req) {
     if (req->attempts >= LOADS_MAX || !(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST || req->wrapped_script)) return false;
     struct kw_arg sha1 = kw_request_arg(req, 1);
     if (!sha1.data || !kw_script_send(link, sha1.data, sha1.len, req->logical_time)) return false;
+    kw_script_note_missing(link);
     req->attempts++;
     kw_dispatch_park(req, 0);
     return true;

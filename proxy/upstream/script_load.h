@@ -3,8 +3,8 @@
  *
  * Makes EVALSHA work on a node that does not have the script. A link sends SCRIPT LOAD before it first uses a digest,
  * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and
- * redirects_and_retries.c reloads it. That retry is out of order, so a link also reloads a script that has been idle
- * long enough to be evicted.
+ * redirects_and_retries.c reloads it. That retry is out of order, so a link also reloads a script that the node may
+ * have evicted.
  */
 #pragma once
 
@@ -18,6 +18,9 @@ void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const
 
 /* Sends SCRIPT LOAD for a digest. Returns false if it was unknown at `logical_time` (scripts.h) or memory ran out. */
 bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time);
+
+/* Call after NOSCRIPT for a known script. The node may have lost the others too. */
+void kw_script_note_missing(struct kw_link *link);
 
 /* ---- Random seeds (script_seed.c) */
 

@@ -1,16 +1,31 @@
-/* Tracks which scripts each link has loaded, and estimates when the node may have evicted them. */
+/*
+ * Tracks which scripts each link has loaded, and estimates when the node may have evicted them.
+ *
+ * Since 7.4, Redis keeps only the 500 most recently used scripts that EVAL has brought. A worker can count the texts
+ * that it sends, but not those of other proxies. It assumes that they send one per millisecond, unless the node has
+ * recently reported that its cache is far from full, as it is unless an application generates scripts.
+ */
 #include "proxy/upstream/script_load.h"
 
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
 #include "base/digest.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/request_parser.h"
-#include "cluster/catalog/command.h"
+#include "base/server_dialect.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
-enum { MAX_IDLE = 250 }; /* in eviction_clock() units; then the script is reloaded */
+enum {
+    SAFE_SCRIPTS = 250, /* half of the node's cache */
+    SAFE_IDLE_US = SAFE_SCRIPTS * 1000,
+    CHECK_INTERVAL_US = 5 * 1000 * 1000,
+    CHECK_LIFETIME_US = 60 * 1000 * 1000,
+};
 
 bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time) {
     struct kw_str text = {0};
@@ -20,14 +35,35 @@ bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t
     return known;
 }
 
-/*
- * Servers after Redis 7.0 keep only the 500 most recently used scripts that EVAL has brought. This counter estimates
- * how many others have run. It counts this worker's EVAL calls, the process's new scripts, and one per millisecond for
- * everyone else.
- */
-static uint64_t eviction_clock(struct kw_worker *worker) {
-    if (!kw_command_accepts_newer()) return 0;
-    return worker->links.eval_calls + kw_scripts_sequence(worker->server->scripts) + kw_worker_now_us(worker) / 1000;
+void kw_script_note_missing(struct kw_link *link) {
+    link->node->scripts = (struct kw_node_scripts){0};
+}
+
+static void on_cache_size(struct kw_link *link, struct kw_request *req, const char *head KW_UNUSED,
+                          size_t len KW_UNUSED) {
+    static const char field[] = "\nnumber_of_cached_scripts:";
+    char *text = kw_request_copy_reply(req);
+    const char *line = strstr(text, field);
+    bool has_room = line && strtoull(line + strlen(field), NULL, 10) < SAFE_SCRIPTS;
+    link->node->scripts.has_room_until_us = has_room ? kw_worker_now_us(link->worker) + CHECK_LIFETIME_US : 0;
+    kw_free(text);
+}
+
+static void check_cache_size(struct kw_link *link, uint64_t now_us) {
+    static const struct kw_reply_handler handler = {.reply = on_cache_size, .keeps_reply = true};
+    if (now_us < link->node->scripts.next_check_us) return;
+    if (kw_link_send_command(link, &handler, "INFO memory") == 0)
+        link->node->scripts.next_check_us = now_us + CHECK_INTERVAL_US;
+}
+
+/* Counts this worker's EVAL calls, and the process's new scripts. */
+static uint64_t texts_sent(const struct kw_worker *worker) {
+    return worker->links.eval_calls + kw_scripts_sequence(worker->server->scripts);
+}
+
+static bool may_be_evicted(const struct kw_link *link, const struct kw_script_entry *entry, uint64_t now_us) {
+    if (texts_sent(link->worker) - entry->used > SAFE_SCRIPTS) return true;
+    return now_us - entry->used_us > SAFE_IDLE_US && now_us >= link->node->scripts.has_room_until_us;
 }
 
 static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time, bool is_evictable) {
@@ -39,12 +75,16 @@ static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t 
         set->generation = generation;
     }
     struct kw_script_entry *entry = kw_script_set_find(set, sha1);
-    uint64_t now = eviction_clock(link->worker);
-    if (KW_UNLIKELY(!entry || (is_evictable && now - entry->used > MAX_IDLE))) {
+    bool evicts = is_evictable && kw_dialect_has(KW_DIALECT_EVICTS_LOADED);
+    uint64_t now_us = evicts ? kw_worker_now_us(link->worker) : 0;
+    if (KW_UNLIKELY(!entry || (evicts && may_be_evicted(link, entry, now_us)))) {
         if (!kw_script_send(link, sha1, len, logical_time)) return;
         if (!entry) entry = kw_script_set_add(set, sha1);
     }
-    entry->used = now;
+    if (!evicts) return;
+    entry->used = texts_sent(link->worker);
+    entry->used_us = now_us;
+    check_cache_size(link, now_us);
 }
 
 struct calls {

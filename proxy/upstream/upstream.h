@@ -57,6 +57,18 @@ struct kw_node_functions {
     bool complete; /* verified, and no link to the node has been lost since */
 };
 
+/* What is known about a node's script cache: see script_preload.c. */
+struct kw_node_scripts {
+    uint64_t has_room_until_us; /* until then, it counts as far from evicting anything */
+    uint64_t next_check_us;
+};
+
+/* Whether a family change has paused keys on a node. */
+struct kw_node_pause {
+    uint64_t checked_us; /* when the node was last asked */
+    bool has_paused_keys;
+};
+
 /* The node's links that are connecting, or waiting for their turn to: see link.c. */
 struct kw_handshakes {
     TAILQ_HEAD(, kw_link) waiting; /* borrowed */
@@ -110,12 +122,12 @@ struct kw_node {
     struct kw_node_busy busy;
     struct kw_node_outage outage;
     struct kw_node_functions functions;
+    struct kw_node_scripts scripts;
     struct kw_node_history history;
-    uint8_t module;               /* enum kw_module_state: the last probe's result, until the node may have restarted */
-    uint64_t rejection_us;        /* when a lock last rejected a request; 0: never */
-    uint64_t rejection_rtt_us;    /* the round trip time of that request */
-    uint64_t pause_checked_us;    /* when it was last asked whether a family change has paused keys */
-    bool has_paused_keys;         /* its answer */
+    uint8_t module;            /* enum kw_module_state: the last probe's result, until the node may have restarted */
+    uint64_t rejection_us;     /* when a lock last rejected a request; 0: never */
+    uint64_t rejection_rtt_us; /* the round trip time of that request */
+    struct kw_node_pause pause;
     bool may_have_newer_families; /* it has rejected something since it was last asked; see family_check.h */
     enum kw_sync sync;            /* a replica's place in the in-sync set */
     uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/replica_wait.c */

@@ -1,6 +1,7 @@
 """Node state that scripts must not depend on: the random generator, the script cache, and other databases' keys."""
 
 import hashlib
+import time
 
 import pytest
 
@@ -8,6 +9,7 @@ import harness
 
 DRAW = "return {math.random(1000000000), math.random(1000000000)}"
 SEED = "math.randomseed(42) return math.random(1000000000)"
+IDLE_S = 0.3  # more than SAFE_IDLE_US in proxy/upstream/script_preload.c
 
 
 def sha1(text):
@@ -63,6 +65,31 @@ class ScriptState(harness.ReferenceTest):
             self.assertEqual(c.pipeline([("MULTI",), call, *others, call, ("EXEC",)])[-1][-1], 7)
             c.pipeline(others)
             self.assertEqual(c.pipeline([call, ("INCR", key)]), [8, 9])
+
+    def start_counter(self):
+        """Returns a client of a new proxy, and the call of a script that EVAL has brought."""
+        c, text = self.start_proxy(self.DIRECTIVES).client(), "return redis.call('INCRBY', KEYS[1], 1)"
+        self.addCleanup(c.close)
+        call = ("EVALSHA", sha1(text), 1, self.keys[0])
+        self.assertEqual([c("EVAL", text, 1, self.keys[0]), c(*call)], [1, 2])
+        return c, call
+
+    def test_an_idle_script_is_not_sent_again(self):
+        self.client().ok("SCRIPT", "FLUSH")
+        node, (c, call) = self.cluster.primary_of(0), self.start_counter()
+        loads = node.calls("script|load")
+        time.sleep(IDLE_S)
+        self.assertEqual((c(*call), node.calls("script|load")), (3, loads))
+
+    def test_scripts_that_other_clients_of_the_node_evict_run_in_order(self):
+        others = [("EVAL", "return %d" % n, 0) for n in range(501)]
+        self.client().ok("SCRIPT", "FLUSH")
+        with self.cluster.primary_of(0).client() as direct:
+            direct.pipeline(others)
+            c, call = self.start_counter()
+            direct.pipeline(others)
+        time.sleep(IDLE_S)
+        self.assertEqual(c.pipeline([call, ("INCR", self.keys[0])]), [3, 4])
 
     def test_evalsha_with_a_large_argument_loads_its_script(self):
         c, text = self.client(), "return #ARGV[1]"

@@ -16,6 +16,7 @@
 #include "base/base.h"
 #include "base/digest.h"
 #include "base/resp/request_parser.h"
+#include "base/server_dialect.h"
 #include "base/str.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
@@ -33,7 +34,7 @@ static struct kw_worker *worker;
 static struct kw_link *upstream;
 
 static int set_up(void **state KW_UNUSED) {
-    kw_command_accept_newer(false); /* servers that never evict scripts */
+    kw_dialect_select("redis", "7.2.0"); /* it never evicts scripts */
     server.scripts = scripts = kw_scripts_new();
     worker = kw_calloc(1, sizeof(*worker));
     worker->server = &server;
@@ -122,9 +123,11 @@ static void test_script_is_sent_once_per_link(void **state KW_UNUSED) {
     kw_script_set_deinit(&before);
 }
 
-static void test_an_idle_script_is_sent_again(void **state KW_UNUSED) {
+static void test_a_script_that_may_be_evicted_is_sent_again(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
-    kw_command_accept_newer(true);
+    static struct kw_node node = {.scripts.next_check_us = UINT64_MAX};
+    upstream->node = &node;
+    kw_dialect_select("redis", "8.0.0");
     worker->clock.now_valid = true; /* stops the clock */
     register_script(1, sha1);
     assert_int_equal(ensure(sha1), 1);
@@ -136,6 +139,14 @@ static void test_an_idle_script_is_sent_again(void **state KW_UNUSED) {
     assert_int_equal(ensure(sha1), 1);
     worker->clock.now_us += 1000000;
     assert_int_equal(ensure(sha1), 1);
+    node.scripts.has_room_until_us = worker->clock.now_us + 1500000;
+    worker->clock.now_us += 1000000;
+    assert_int_equal(ensure(sha1), 0);
+    worker->clock.now_us += 1000000;
+    assert_int_equal(ensure(sha1), 1);
+    kw_dialect_select("valkey", "8.0.0");
+    worker->clock.now_us += 1000000;
+    assert_int_equal(ensure(sha1), 0);
 }
 
 static void test_digests_are_case_insensitive(void **state KW_UNUSED) {
@@ -323,7 +334,7 @@ static void test_failed_send_is_not_marked_as_loaded(void **state KW_UNUSED) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_script_is_sent_once_per_link),
-        TEST(test_an_idle_script_is_sent_again),
+        TEST(test_a_script_that_may_be_evicted_is_sent_again),
         TEST(test_digests_are_case_insensitive),
         TEST(test_unknown_script_is_looked_up_again),
         TEST(test_ignores_scripts_registered_later),
