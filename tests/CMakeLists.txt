@@ -58,6 +58,7 @@ if(KEYWAY_TESTS)
   set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
   set_tests_properties(${long_tests} PROPERTIES COST 100)
   foreach(name txn/steps txn/crash_parking txn/hops txn/script_replay txn/loop_prefetch txn/cross_slot_commands txn/cross_slot_copies
+      txn/point_commands txn/predictions
       txn/database_commands txn/key_copies txn/large_values parts/apply parts/collections parts/read parts/sequences parts/streams
       lib/text lib/arena lib/resp lib/slots)
     target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/${name}.c)
@@ -118,11 +119,21 @@ if(KEYWAY_TESTS AND NOT KEYWAY_SANITIZE)
   kw_wrap(stale_proxy tools/stale_proxy.c)
 endif()
 
+# A module with a deliberate bug, which the random comparison of loops must find. It reuses the real module's objects.
+if(KEYWAY_TESTS AND NOT KEYWAY_SANITIZE)
+  add_library(stale_module MODULE tools/stale_module.c $<TARGET_OBJECTS:keyway-module>)
+  add_dependencies(stale_module keyway-module)
+  target_include_directories(stale_module PRIVATE ${PROJECT_SOURCE_DIR})
+  target_compile_definitions(stale_module PRIVATE _GNU_SOURCE)
+  set_target_properties(stale_module PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
+  kw_wrap(stale_module tools/stale_module.c)
+endif()
+
 # Everything that the end-to-end tests run, without the unit tests.
 if(KEYWAY_TESTS)
   add_custom_target(end_to_end)
   foreach(target keyway-proxy keyway-meta keyway-cli keyway-module keyway-module-asan discovery_probe bench_load stale_proxy
-      disk_shim clock_shim names_shim old_module reference_page)
+      disk_shim clock_shim names_shim old_module stale_module reference_page)
     if(TARGET ${target})
       add_dependencies(end_to_end ${target})
     endif()

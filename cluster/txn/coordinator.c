@@ -335,7 +335,10 @@ static bool stops_script(struct kw_txn *txn) {
     KW_ASSERT(txn->hops.cursor < txn->program.command_count);
     bool is_script = txn->program.commands[txn->hops.cursor].kind == KW_TXN_SCRIPT;
     size_t cost = txn->hops.revisits + (txn->hops.segment_count - txn->hops.revisits) / NEW_KEYS_PER_HOP;
-    if (!is_script || txn->options.max_hops == 0 || cost <= txn->options.max_hops) return false;
+    txn->hops.is_stopping = is_script && txn->options.max_hops > 0 && cost > txn->options.max_hops;
+    if (!txn->hops.is_stopping) return false;
+    /* A scheduler may have removed a job from its set, while the earlier push to a queue is still deferred. */
+    if (txn->hops.has_written && txn->hops.owes_writes) return false;
     kw_txn_reply_error(txn, "ERR ", too_long);
     if (txn->hops.has_written) txn->summary.fault = too_long;
     return true;

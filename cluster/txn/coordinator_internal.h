@@ -106,6 +106,8 @@ struct kw_txn_hops {
     uint64_t written_keys; /* a Bloom filter that the nodes keep */
     unsigned failures;     /* of the next hop, in case its node loses the count along with its data */
     bool at_home, has_written, acquired, deadlocked;
+    bool owes_writes;      /* the script has deferred writes that have not run yet */
+    bool is_stopping;      /* it has exceeded `max_hops`, and continues only for those writes */
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
     bool takes_lock;       /* the next hop locks `entry_key` itself, without ACQUIRING and CONFIRMING */
     bool was_lost;         /* such a hop may still reach its node */

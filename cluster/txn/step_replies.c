@@ -154,10 +154,11 @@ static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
 
 /* Reads the fields of reply_with_result() in module/txn/hops.c. */
 static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
-    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4, COPIES = 8, FLAG_BITS = 4 };
+    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4, COPIES = 8, OWES_WRITES = 16, FLAG_BITS = 5 };
     struct kw_resp_reader *reader = &parts->fields;
     long long flags = kw_resp_take_integer(reader);
     txn->hops.has_written = flags & WROTE;
+    txn->hops.owes_writes = flags & OWES_WRITES;
     txn->hops.written_keys = (uint64_t)flags >> FLAG_BITS;
     txn->hops.acquired = flags & HOLDS_WANTED_KEY;
     size_t finished = kw_resp_take_array(reader);

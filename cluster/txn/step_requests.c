@@ -517,6 +517,7 @@ static void plan_hop(struct kw_txn *txn) {
     set_flag(&header, "limits_memory", txn->program.needs_memory && kw_txn_program_is_lone_script(&txn->program));
     set_flag(&header, "has_more", end < txn->program.command_count);
     set_flag(&header, "releases", !txn->hops.locked_on_demand);
+    set_flag(&header, "stops", txn->hops.is_stopping);
     set_flag(&header, "deadlocked", txn->hops.deadlocked);
     set_flag(&header, "takes_lock", txn->hops.takes_lock);
     set_flag(&header, "recorded", kw_txn_first_reply(txn, step)->is_recorded);

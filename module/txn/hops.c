@@ -188,6 +188,7 @@ static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
     bool has_prefix = h->step->flags.has_undeclared && h->used;
     int flags = (h->has_written ? KW_RESULT_WROTE : 0) | (h->holds_wanted ? KW_RESULT_HOLDS_WANTED_KEY : 0);
     flags |= (ends_as_batch(h) ? KW_RESULT_DEFERS : 0) | (h->large.copy.bytes ? KW_RESULT_COPIES : 0);
+    if (h->is_suspended && kw_journal_owes_writes(&h->journal)) flags |= KW_RESULT_OWES_WRITES;
     kw_buffer_header(reply, ':', (long long)h->step->written_keys << KW_RESULT_FLAG_BITS | flags);
     kw_buffer_header(reply, '*', (long long)h->finished);
     kw_buffer_text(reply, kw_buffer_contents(&h->replies));

@@ -122,7 +122,7 @@ static kw_list with_stream_id(kw_step *s, kw_list argv, kw_text id) {
  * must not generate another ID. So the journal has the reply, at a position that does not mark the call as done.
  */
 static uint32_t promise_position(const kw_hop *h) {
-    return (uint32_t)h->journal.position | 1U << 31;
+    return (uint32_t)h->journal.position | KW_PROMISE_BIT;
 }
 
 static void promise_stream_id(kw_hop *h, kw_text reply) {

@@ -45,12 +45,14 @@ static bool read_string(kw_text *segment, kw_text *string) {
 static bool load_segment(kw_hop *h, kw_text segment) {
     while (segment.length) {
         kw_text id, rest, reply;
-        uint32_t tag;
+        uint32_t tag, position = 0;
         if (!read_string(&segment, &id) || !read_word(&segment, &tag) || !read_string(&segment, &rest) ||
             !kw_text_read_reply(&rest, &reply))
             return false;
         kw_entry *entry = kw_table_put(&h->journal.past, &h->step->arena, id, sizeof *entry);
         h->journal.has_prefetched |= id.length != sizeof(uint32_t);
+        if (id.length == sizeof position) (void)read_word(&id, &position);
+        if (!(position & KW_PROMISE_BIT) && position > h->journal.last_recorded) h->journal.last_recorded = position;
         entry->tag = tag;
         entry->reply = reply;
     }
@@ -104,6 +106,10 @@ kw_text kw_call_finish(kw_hop *h, kw_text reply) {
 
 /* ---- Calls */
 
+bool kw_journal_owes_writes(const kw_journal *journal) {
+    return journal->deferred || journal->position < journal->last_recorded;
+}
+
 void kw_journal_want(kw_hop *h, const kw_key *key) {
     if (h->wanted.length == 0) h->holds_wanted = h->journal.past.count && key->last_use;
     kw_buffer_push(&h->wanted, key->name);
@@ -123,6 +129,13 @@ static bool is_push(const kw_call *call) {
     return call->argv.count >= 3 && (kw_text_is(call->name, "lpush") || kw_text_is(call->name, "rpush"));
 }
 
+void kw_call_note_use(kw_hop *h, const kw_call *call, kw_key *key, kw_text reply) {
+    key->last_use = h->journal.position;
+    if (reply.bytes[0] != ':' || !is_push(call)) return;
+    key->last_push = key->last_use;
+    key->length = kw_reply_head(reply).integer;
+}
+
 static kw_text replay(kw_hop *h, const kw_call *call, const kw_entry *entry) {
     if (entry->tag != h->journal.fingerprint) {
         /* Without locks, a key can get a new name between two hops. */
@@ -132,13 +145,8 @@ static kw_text replay(kw_hop *h, const kw_call *call, const kw_entry *entry) {
                                 "cross-slot script must be deterministic.\r\n"));
         return KW_SUSPENDED;
     }
-    for (size_t i = 0; i < call->keys.count; i++) {
-        kw_key *key = kw_hop_key(h, call->keys.items[i]);
-        key->last_use = h->journal.position;
-        if (entry->reply.bytes[0] != ':' || !is_push(call)) continue;
-        key->last_push = key->last_use;
-        key->length = kw_reply_head(entry->reply).integer;
-    }
+    for (size_t i = 0; i < call->keys.count; i++)
+        kw_call_note_use(h, call, kw_hop_key(h, call->keys.items[i]), entry->reply);
     return entry->reply;
 }
 
@@ -189,11 +197,21 @@ static kw_text handle_unavailable(kw_hop *h, const kw_call *call, kw_key *key) {
     return KW_SUSPENDED;
 }
 
+/* Returns true if it has suspended a script that is being stopped, because the call would take it further. */
+static bool holds_back(kw_hop *h, const kw_call *call) {
+    const kw_journal *journal = &h->journal;
+    bool is_stopping = h->step->flags.stops && h->finished == 0 && !journal->is_full;
+    if (!is_stopping || journal->position <= journal->last_recorded || call->keys.count == 0) return false;
+    kw_journal_suspend(h, journal->deferred ? journal->deferred : kw_hop_key(h, call->keys.items[0]));
+    return true;
+}
+
 bool kw_call_start(kw_hop *h, const kw_call *call, kw_text *reply) {
     kw_journal *journal = &h->journal;
     *reply = KW_SUSPENDED;
     if (h->is_suspended) return false;
     journal->position++;
+    if (holds_back(h, call)) return false;
     journal->fingerprint = kw_text_hash(call->name) * 31 + (call->keys.count ? kw_text_hash(call->keys.items[0]) : 0);
     if (journal->loop && !journal->is_full && kw_loop_intercept(h, call, reply)) return false;
     const kw_entry *entry = kw_journal_at(journal, journal->position);

@@ -1,7 +1,7 @@
 /*
  * The state of a step, shared by steps.c (requests, locks, batches and recovery), hops.c (programs), script_replay.c
- * (their calls), loop_prefetch.c (prefetching), key_copies.c, large_values.c, cross_slot_commands.h (commands that span
- * slots) and crash_parking.c (repeated steps).
+ * (their calls), loop_prefetch.c and predictions.h (loops), key_copies.c, large_values.c, cross_slot_commands.h
+ * (commands that span slots) and crash_parking.c (repeated steps).
  *
  * A transaction keeps its state in these keys, where TAG is a hash tag of the slot:
  *
@@ -27,6 +27,7 @@
 #include "module/lib/slots.h"
 #include "module/parts/parts.h"
 #include "module/txn/key_locks.h"
+#include "module/txn/point_commands.h"
 #include "module/txn/steps.h"
 
 #define TEXT KW_TEXT
@@ -51,6 +52,7 @@
     X(at_home)          /* the hop starts at the transaction record */                                                 \
     X(has_written)      /* an earlier hop has written */                                                               \
     X(has_more)         /* more commands follow those in the request */                                                \
+    X(stops)            /* the script may only catch up on its deferred writes */                                      \
     X(releases)         /* a finished transaction releases its slots */                                                \
     X(deadlocked)       /* the calls that wait for the request's other key fail */                                     \
     X(takes_lock)       /* the hop may lock its first key itself */                                                    \
@@ -70,7 +72,7 @@ enum { KW_PROBED_SLOTS = 64, KW_SHA1_LENGTH = 40 };
 enum { KW_MAX_INDEXED_KEYS = 10000 }; /* in a hop; further keys get a kw_brief_key */
 /* The flags of a hop's result. The higher bits are `written_keys`. */
 enum { KW_RESULT_WROTE = 1, KW_RESULT_HOLDS_WANTED_KEY = 2, KW_RESULT_DEFERS = 4, KW_RESULT_COPIES = 8 };
-enum { KW_RESULT_FLAG_BITS = 4, KW_WRITTEN_KEY_BITS = 59 };
+enum { KW_RESULT_OWES_WRITES = 16, KW_RESULT_FLAG_BITS = 5, KW_WRITTEN_KEY_BITS = 58 };
 
 typedef struct kw_hop kw_hop;
 
@@ -203,6 +205,8 @@ typedef struct kw_key {
     long long expiry_ms, temporary_expiry_ms; /* if it would have expired between hops */
     size_t last_use, last_write, last_push;   /* positions in the journal, or 0 */
     long long length;                         /* of the list after `last_push` */
+    kw_point_scope write_scope;               /* of all writes after the position `scope_since` */
+    size_t scope_since;
 } kw_key;
 
 /* A free key that a hop has used after many others, and of which it keeps only what is needed to lock it. */
@@ -212,6 +216,9 @@ typedef struct kw_brief_key {
     bool is_written;
     char name[];
 } kw_brief_key;
+
+/* In the position of an entry, it means that the call has not run yet: see key_copies.c. */
+#define KW_PROMISE_BIT (1U << 31)
 
 /* A reply that an earlier hop has recorded. */
 typedef struct {
@@ -225,6 +232,9 @@ typedef struct {
     kw_table past; /* of kw_entry */
     kw_buffer log; /* the new entries */
     size_t position, last_flush;
+    size_t last_recorded; /* the highest position in `past` */
+    kw_table members;     /* that the calls have written: see predictions.c */
+    size_t member_bytes;
     size_t largest_reply;
     size_t lock_bytes;    /* an estimate for the keys that the calls have used in this hop */
     bool is_full;         /* it has stopped recording, so the command cannot be resumed */
@@ -322,6 +332,8 @@ bool kw_journal_open(kw_hop *h);
  */
 bool kw_call_start(kw_hop *h, const kw_call *call, kw_text *reply);
 kw_text kw_call_finish(kw_hop *h, kw_text reply);
+/* Records that the current call has used the key, with a reply that was known in advance. */
+void kw_call_note_use(kw_hop *h, const kw_call *call, kw_key *key, kw_text reply);
 /* Makes a call that has `argv`, with these flags of kw_step_server.call, and returns its reply. */
 kw_text kw_call_run(kw_hop *h, const kw_call *call, unsigned flags);
 /* The calls between these two may run in any order, so they take one hop per shard. The second returns false to wait.
@@ -331,6 +343,8 @@ bool kw_scatter_end(kw_hop *h);
 
 const kw_entry *kw_journal_at(const kw_journal *journal, size_t position);
 void kw_journal_add(kw_journal *journal, kw_text id, uint32_t tag, kw_text reply);
+/* Returns true if the suspended command may have run a call, but not yet all of the writes before it. */
+bool kw_journal_owes_writes(const kw_journal *journal);
 void kw_journal_want(kw_hop *h, const kw_key *key);
 void kw_journal_suspend(kw_hop *h, const kw_key *key); /* also stops the current command */
 /* Ends the current command with this error. */
@@ -340,7 +354,7 @@ void kw_journal_fail(kw_hop *h, kw_text error);
 
 /* Returns NULL if the current command, which has taken this many hops, is not worth watching for a loop. */
 struct kw_loop *kw_loop_new(kw_hop *h, size_t hops);
-/* Returns true, and sets `*reply`, if a prefetched read determines the reply to the current call. */
+/* Returns true, and sets `*reply`, if the reply to the current call is known in advance. */
 bool kw_loop_intercept(kw_hop *h, const kw_call *call, kw_text *reply);
 /* Prefetches for the loop that has just been suspended at this key, if any. */
 void kw_loop_prefetch(kw_hop *h, kw_text key);

@@ -38,6 +38,7 @@ PROGRAMS = [
     "bullmq_database.js",
     "sessions.js",
     "rate_limiter_flexible.js",
+    "redis_rank.js",
     "graphql_subscriptions.js",
     "socket_io.js",
     "redlock.js",

@@ -191,6 +191,13 @@ class FaultTest(harness.ProxyTest):
 
         wait_until(healthy, 60, "all replicas to be reachable")
 
+    def fail_over(self, primary):
+        replica = self.replicas[primary]
+        primary.kill()
+        replica("CONFIG", "SET", "masterauth", replica.password)
+        self.addCleanup(self.rejoin, primary)
+        replica("CLUSTER", "FAILOVER", "TAKEOVER")
+
     def rejoin(self, node):
         node.start()
         if not self.KEYWAY_FAILS_OVER:

@@ -312,13 +312,6 @@ class HeldTransactions(FaultTest):
 
 
 class Failovers(FaultTest):
-    def fail_over(self, primary):
-        replica = self.replicas[primary]
-        primary.kill()
-        replica("CONFIG", "SET", "masterauth", replica.password)
-        self.addCleanup(self.rejoin, primary)
-        replica("CLUSTER", "FAILOVER", "TAKEOVER")
-
     def test_lagging_replica_is_promoted(self):
         reply = self.hold_after_commit(self.transfers["script"])
         self.cut_replication(self.participant)

@@ -1,10 +1,11 @@
-"""A script that walks keys on several shards behaves as on one plain server, and takes few hops (module/txn/loop_prefetch.c)."""
+"""A script that walks keys or members on several shards behaves as on one plain server, and takes few hops (module/txn/loop_prefetch.c)."""
 
 import random
 
 import pytest
 
 import harness
+import loop_scripts
 from cross_slot_comparison import WARM_UP_CALLS, ComparisonTest, multi, to_argv
 
 KEYS = 300
@@ -206,3 +207,80 @@ class Loops(ComparisonTest):
             writer.send(b"".join(harness.encode(*to_argv(step)) for steps in transfers for step in steps))
             self.assertEqual(sum(map(int, self.c.pipeline(read)[-1])), 0)
             self.assertNoErrors(writer.read_n(4 * len(transfers)))
+
+
+class MemberLoops(ComparisonTest):
+    def run_loop(self, loop, name="EVAL", client=None):
+        """Returns the number of hops."""
+        # The transaction waits until FLUSHALL no longer reserves the nodes, so that no hop is repeated.
+        self.assertNoErrors(self.c.pipeline(loop.setup + [to_argv(step) for step in multi("DEL {a}x", "DEL {b}x", "DEL {c}x")]))
+        before = loop_scripts.count_hops(self.cluster.nodes)
+        self.assertEqual((client or self.c)(name, *loop.call[1:]), loop.reply)
+        return loop_scripts.count_hops(self.cluster.nodes) - before
+
+    def calls(self, name):
+        return sum(node.calls(name) for node in self.cluster.nodes)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_typical_loops_take_few_hops(self):
+        """On a slow host, an attempt can miss its deadline, so the best run counts."""
+        for new_loop, max_hops in ((loop_scripts.page, 15), (loop_scripts.scheduler, 16), (loop_scripts.friends, 10)):
+            self.assertLessEqual(min(self.run_loop(new_loop()) for _ in range(3)), max_hops, new_loop.__name__)
+
+    def test_pages_of_any_size(self):
+        for name in ("EVAL", "EVAL_RO"):
+            for rows in (5, 25, 1000):
+                self.assertLessEqual(self.run_loop(loop_scripts.page(rows), name), 15, (name, rows))
+            self.assertLessEqual(self.run_loop(loop_scripts.page(50, ["rank:%d" % n for n in range(20)]), name), 30, name)
+
+    def test_members_with_a_prefix_for_a_restricted_user(self):
+        self.c.ok("ACL", "SETUSER", "player", "on", "nopass", "+@all", "~[abc]")
+        self.addCleanup(self.client(), "ACL", "DELUSER", "player")
+        player = self.client()
+        player.ok("AUTH", "player", "any")
+        script = loop(SOURCES["arguments"], ["'SADD', 'a', 'user:' .. id", "'HINCRBY', 'b', id, 1", "'ZADD', 'c', 1, 'user:' .. id"])
+        self.assertLess(self.run_loop(loop_scripts.Loop([], ("EVAL", script, 1, "a", *range(100)), [1] * 300), client=player), 30)
+
+    def test_a_queue_of_the_wrong_type_stops_the_scheduler_at_its_job(self):
+        setup, call, _ = loop_scripts.scheduler()
+        reads = ["ZRANGE schedule 0 -1", "SCARD queues"] + ["LRANGE queue:%s 0 -1" % name for name in loop_scripts.QUEUES]
+        self.assertSameReplies(*setup, "SET queue:broken text", ("ZADD", "schedule", 60, '{"queue":"broken"}'), call, *reads)
+
+    def test_a_write_of_another_type_invalidates_missing_members(self):
+        source = SOURCES["arguments"] + " if id == '20' then redis.call('SADD', 'b', 'x') end"
+        self.assertSameReplies(("EVAL", loop(source, ["'ZINCRBY', 'a', 1, id", "'ZSCORE', 'c', id", "'ZREM', 'b', id"], "pcall"), 1, "a", *range(40)))
+
+    def test_range_reads_are_not_prefetched_for_other_members(self):
+        """Each could return the entire key."""
+        before = self.calls("zrangebyscore")
+        source = SOURCES["arguments"] + " if id == '20' then break end"
+        self.c.ok("EVAL", loop(source, ["'ZSCORE', 'a', id", "'ZRANGEBYSCORE', 'b', id, 'inf'", "'ZSCORE', 'c', id"]), 1, "a", *range(200))
+        self.assertLess(self.calls("zrangebyscore") - before, 50)
+
+    def test_ranks_that_keep_changing_are_prefetched_only_once(self):
+        before = self.calls("zrank")
+        calls = [call % key for key in "ab" for call in ("'ZADD', '%s', -id, id", "'ZRANK', '%s', id")]
+        self.assertEqual(self.c("EVAL", loop(SOURCES["arguments"], calls), 1, "a", *range(1, 61)), [1, 0] * 120)
+        self.assertLessEqual(self.calls("zrank") - before, 2 * 120)
+
+    def test_large_fields_limit_the_prefetch(self):
+        self.assertNoErrors(self.c.pipeline([("HSET", "b", id_, "x" * 500000) for id_ in range(60)]))
+        before = self.calls("hget")
+        self.c.ok("EVAL", "for i = 1, 7 do redis.call('SADD', 'a', ARGV[i]) redis.call('HGET', 'b', ARGV[i]) end", 1, "a", *range(60))
+        self.assertLess(self.calls("hget") - before, 30)
+
+    def test_a_script_that_exceeds_the_hop_limit_runs_its_deferred_writes(self):
+        script = "for i = 1, 1e9 do redis.call('RPUSH', 'c', i) redis.call('APPEND', 'a', 'x') redis.call('APPEND', 'b', 'x') end"
+        self.configure(self.proxy, "cross-slot-max-hops", 20)
+        self.assertError(self.c("EVAL", script, 1, "a"), "ERR The script switched between shards")
+        lengths = self.c.pipeline([("LLEN", "c"), ("STRLEN", "a"), ("STRLEN", "b")])
+        self.assertEqual(lengths, sorted(lengths, reverse=True))
+        self.assertLessEqual(lengths[0], lengths[2] + 1)
+
+    def test_the_hop_limit_stops_a_script_that_has_started_on_copies(self):
+        script = """redis.call('INCR', KEYS[1]) redis.call('XADD', KEYS[2], '*', 'field', 1)
+            for _ = 1, 100 do redis.call('SPOP', KEYS[3]) redis.call('INCR', KEYS[1]) end"""
+        self.configure(self.proxy, "cross-slot-max-hops", 20)
+        self.assertError(self.c("EVAL", script, 3, "a", "b", "c"), "ERR The script switched between shards")
+        self.assertEqual(self.c("XLEN", "b"), 1)

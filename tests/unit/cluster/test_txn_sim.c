@@ -11,6 +11,8 @@
  * In some worlds, keys expire. No key may do so in the middle of a transaction, or lose its expiry time. A step that is
  * repeated after a failover can then have another result, and the client must get the one that lasts.
  *
+ * In some worlds, scripts end with a loop that prefetches members and defers writes, or that exceeds the hop limit.
+ *
  * In some worlds, one write of the first transaction kills its node. That must happen only twice, and once more each
  * time that an operator retries it. Unless nodes also fail at random, no other transaction may be parked. Some of
  * these worlds allow the automatic retry, which adds one death, unless the write hangs its node.
@@ -46,6 +48,7 @@
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
 enum { MAX_STEP_BYTES = 2048 }; /* only the journal of a script that hops forever makes a step larger */
+enum { MAX_LOOP_STEP_BYTES = 8192, MIN_HOP_LIMIT = 5 };
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
 enum { TIMEOUT_US = 2000 * MS };
 
@@ -66,6 +69,30 @@ static const char stream[] = "p:{c}stream"; /* model.lua has the same name */
 /* Finishes on its home shard. */
 #define HOME_READ_SCRIPT "return redis.call('GET', KEYS[1]) or ''"
 #define READ_SCRIPT      "return {redis.call('GET', KEYS[1]) or '', redis.call('GET', KEYS[2]) or ''}"
+
+/* Adds a loop on other keys in the same slots, unless a deadlock denies it the second key. See check_loops(). */
+#define WITH_LOOP(loop)                                                                                                \
+    "local reply, first, second = (function() " WRITE_SCRIPT " end)(), KEYS[1], KEYS[2] or ARGV[2] "                   \
+    "if type(redis.pcall('GET', second)) ~= 'table' then " loop " end return reply"
+#define MEMBER_LOOP                                                                                                    \
+    "local runs = {} "                                                                                                 \
+    "for i, member in ipairs(redis.call('LRANGE', first, 0, -1)) do for _, key in ipairs({first, second}) do "         \
+    "  local count = redis.call('HINCRBY', key .. ':counts', member, 1) "                                              \
+    "  runs[key] = runs[key] or count "                                                                                \
+    "  local expected = member == 'twice' and 2 * runs[key] - i % 2 or runs[key] "                                     \
+    "  local changes = redis.call(i % 2 == 1 and 'SADD' or 'SREM', key .. ':marks', 'odd') "                           \
+    "  if count ~= expected or changes ~= 1 then reply = {err = 'ERR a loop got a wrong reply'} end "                  \
+    "end end"
+#define LONG_LOOP                                                                                                      \
+    "for _ = 1, 8 do "                                                                                                 \
+    "  redis.call('GET', first) "                                                                                      \
+    "  redis.call('RPUSH', second .. ':pushed', ARGV[1]) "                                                             \
+    "  redis.call('HINCRBY', first .. ':taken', ARGV[1], 1) "                                                          \
+    "  redis.call('GET', second) "                                                                                     \
+    "end"
+
+enum loops { NO_LOOPS, MEMBER_LOOPS, LONG_LOOPS };
+static const char *const write_scripts[] = {WRITE_SCRIPT, WITH_LOOP(MEMBER_LOOP), WITH_LOOP(LONG_LOOP)};
 
 enum workload { BATCH, DECLARED, UNDECLARED, UNDECLARED_WITH_TOKEN, READ, HOME_READ, WORKLOAD_COUNT };
 
@@ -113,6 +140,8 @@ static struct world {
     unsigned run_count;
     kw_step_node nodes[SHARDS]; /* the current primaries */
     kw_attempt_record files[SHARDS];
+    enum loops loops;
+    unsigned max_hops;
     bool restarts;     /* a failed primary returns with its file, instead of being replaced */
     bool retries_once; /* the shards have had their replicas for long enough */
     kw_hang_log hangs[SHARDS];
@@ -238,6 +267,12 @@ static const kw_command_info *server_describe(kw_list argv) {
         {.name = {"get", 3}, .arity = 2, .first_key = 1, .last_key = 1, .key_step = 1},
         {.name = {"append", 6}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"xadd", 4}, .arity = -5, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
+        {.name = {"lrange", 6}, .arity = 4, .first_key = 1, .last_key = 1, .key_step = 1},
+        {.name = {"hpttl", 5}, .arity = -5, .first_key = 1, .last_key = 1, .key_step = 1},
+        {.name = {"hincrby", 7}, .arity = 4, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
+        {.name = {"sadd", 4}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
+        {.name = {"srem", 4}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
+        {.name = {"rpush", 5}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"echo", 4}, .arity = 2}};
     const kw_command_info *command = commands;
     while (!kw_text_is(argv.items[0], command->name.bytes)) assert_true(++command < commands + KW_ARRAY_LEN(commands));
@@ -395,7 +430,8 @@ static void open_model(const char *mutation) {
     if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
     call_model("intercept", "s", mutation);
     call_model("load", "ss", kw_lua_hop_script()->sha1, kw_lua_hop_script()->text.data);
-    static const char *const sources[] = {WRITE_SCRIPT, STREAM_SCRIPT, READ_SCRIPT, HOME_READ_SCRIPT};
+    static const char *const sources[] = {WRITE_SCRIPT,         STREAM_SCRIPT, WITH_LOOP(MEMBER_LOOP),
+                                          WITH_LOOP(LONG_LOOP), READ_SCRIPT,   HOME_READ_SCRIPT};
     for (size_t i = 0; i < KW_ARRAY_LEN(sources); i++) {
         call_model("load", "ss", runtime_of(sources[i])->sha1, runtime_of(sources[i])->text.data);
     }
@@ -428,6 +464,7 @@ static struct kw_txn_options new_options(void) {
                                      .hop_script = kw_lua_hop_script(),
                                      .read_script = kw_lua_read_script(),
                                      .timeout_us = TIMEOUT_US,
+                                     .max_hops = world.max_hops,
                                      .durable = world.durable};
     snprintf(options.name, sizeof(options.name), "run%u", ++world.run_count);
     return options;
@@ -463,7 +500,7 @@ static void add_script(struct kw_txn_program *program, const struct client *clie
     bool declares = client->workload == DECLARED || client->workload >= READ;
     const struct kw_arg source = arg_of(client->workload == READ        ? READ_SCRIPT
                                         : client->workload == HOME_READ ? HOME_READ_SCRIPT
-                                                                        : WRITE_SCRIPT);
+                                                                        : write_scripts[world.loops]);
     const struct kw_arg args[] = {arg_of(declares ? "2" : "1"), arg_of(client->first),
                                   arg_of(declares ? client->second : entry), arg_of(declares ? entry : client->second)};
     char sha1[KW_SHA1_HEX + 1];
@@ -596,7 +633,7 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
     if (call->script) memcpy(message->sha1, call->script->sha1, sizeof(message->sha1));
     kw_str_append(&message->args, call->request.data ? call->request.data : "", call->request.len);
     run->outstanding++;
-    world.hops_forever |= call->request.len > MAX_STEP_BYTES;
+    world.hops_forever |= call->request.len > (world.loops ? MAX_LOOP_STEP_BYTES : MAX_STEP_BYTES);
     if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
         send_late(message, 1500 * MS);
         kw_str_resp_text(&message->reply, "$2\r\nOK\r\n");
@@ -929,6 +966,8 @@ static void create_world(unsigned seed) {
     world.killer.exists = seed % 3 == 1;
     world.killer.effect = seed / 6 % EFFECT_COUNT;
     world.killer.early_requests = seed % 11 % 4;
+    if (seed % 9 == 5) world.loops = seed / 9 % 2 ? LONG_LOOPS : MEMBER_LOOPS;
+    if (world.loops == LONG_LOOPS) world.max_hops = MIN_HOP_LIMIT + seed / 18 % 2; /* stops it on either shard */
     world.retries_once = seed % 13 > 2;
     world.restarts = seed % 5 < 2;
     world.fails_over = seed % 6 != 1;
@@ -1059,6 +1098,10 @@ static void test_every_rule_is_needed(void **state) {
          "if step == 'apply' and name == 'END' and value:find('OK') then local part = id .. request[8] .. request[9] "
          "memory[part] = memory[part] or value return memory[part] end",
          NONE},
+        {"a loop prefetches the current values", "if name == 'HGET' and key:find(':counts$') then return false end",
+         NONE},
+        {"a stopped script runs its deferred writes",
+         "if name == 'RPUSH' and request[3]:find('stops') then return 1 end", NONE},
         {"a batch is canceled only if it cannot have run", "", CANCELED_LATE},
         {"the members of a canceled batch keep their deadlines", "", TIMEOUT_RESTARTED},
         {"the home slot is released first", "", HOME_RELEASED_LAST},

@@ -206,6 +206,37 @@ function keyed.HGETALL(key)
   return list
 end
 
+-- The members that a loop walks.
+local MEMBERS = { 'a', 'b', 'c', 'd', 'twice', 'twice', 'e', 'f' }
+
+function keyed.LRANGE()
+  return MEMBERS
+end
+
+function keyed.HINCRBY(key, field, amount)
+  local sum = (read_field(key, field) or 0) + amount
+  write_field(key, field, tostring(sum))
+  return sum
+end
+
+function keyed.HPTTL()
+  return { -1 }
+end
+
+function keyed.SADD(key, member)
+  return read_field(key, member) and 0 or write_field(key, member, '')
+end
+
+function keyed.SREM(key, member)
+  return read_field(key, member) and write_field(key, member, nil) or 0
+end
+
+-- A list only counts its elements.
+function keyed.RPUSH(key, element)
+  keyed.HINCRBY(key, element, 1)
+  return keyed.HINCRBY(key, 'length', 1)
+end
+
 function keyless.NOW()
   return now_ms()
 end
@@ -492,6 +523,22 @@ local function check_write(number, txn)
   end
 end
 
+-- A loop over members counts each one, and removes its mark. A long loop pushes before it takes, wherever it stops.
+local function check_loops(number, txn)
+  for _, key in ipairs({ txn.first, txn.second }) do
+    local counts = data[key .. ':counts']
+    for _, member in ipairs(counts and MEMBERS or {}) do
+      if tonumber(counts[member]) ~= (counts.a or 0) * (member == 'twice' and 2 or 1) or data[key .. ':marks'] then
+        return 'a loop on ' .. key .. ' has lost or repeated a write'
+      end
+    end
+  end
+  local lead = (read_field(txn.second .. ':pushed', number .. ' ') or 0) - (read_field(txn.first .. ':taken', number .. ' ') or 0)
+  if lead ~= 0 and lead ~= 1 then
+    return 'transaction ' .. number .. ' has skipped a write'
+  end
+end
+
 -- Transaction N adds the entry "N ", and then one with the ID that it has seen for the first.
 local function check_stream(number, txn)
   local entries = histories[STREAM] or ''
@@ -513,7 +560,7 @@ function model.add_result(first, second, reply, writes, is_replicated, sent_us, 
   txns[#txns + 1] = {
     first = first,
     second = second,
-    reply = reply,
+    reply = string.find(reply, 'cross-slot-max-hops', 1, true) and '' or reply,
     writes = writes == 1,
     is_replicated = is_replicated == 1,
     sent_us = sent_us,
@@ -532,13 +579,14 @@ function model.check()
   histories = copy(expired)
   for key, value in pairs(data) do
     if not string.find(key, '^keyway:') then
-      histories[key] = with_expired_part(key, value)
+      histories[key] = type(value) == 'string' and with_expired_part(key, value) or nil
     elseif not string.find(key, '}ended:') then
       return key .. ' was left behind'
     end
   end
   for number, txn in ipairs(txns) do
     local violation = string.find(txn.reply, '^%-ERR') and txn.reply
+      or check_loops(number, txn)
       or (txn.writes and check_write(number, txn) or not txn.writes and check_read(txn))
       or (txn.writes_stream and check_stream(number, txn))
     if violation then
