@@ -24,8 +24,10 @@ from typing import Callable, NamedTuple
 
 import baseline
 import contention_crowd
+import contention_loops
 import harness
 import lease
+import loop_scripts
 import measure
 import transaction_costs
 from delay_relay import DelayRelay
@@ -526,6 +528,15 @@ class Row(NamedTuple):
 
 
 ROWS = {
+    "prefetch-page-hops": Row("Page of 100 rows over six boards, hops", NEAR, contention_loops.hops(loop_scripts.page), at_most=15),
+    "prefetch-page-cost": Row("That page, node commands", NEAR, contention_loops.commands(loop_scripts.page), PLAIN, at_most=3),
+    "prefetch-scheduler-hops": Row("Scheduler that moves 100 jobs to four queues, hops", NEAR, contention_loops.hops(loop_scripts.scheduler), at_most=16),
+    "prefetch-scheduler-cost": Row("That scheduler, node commands", NEAR, contention_loops.commands(loop_scripts.scheduler), PLAIN, at_most=5),
+    "prefetch-friends-hops": Row("Leaderboard of 100 friends, hops", NEAR, contention_loops.hops(loop_scripts.friends), at_most=10),
+    "prefetch-friends-cost": Row("That leaderboard, node commands", NEAR, contention_loops.commands(loop_scripts.friends), PLAIN, at_most=3.5),
+    "prefetch-tagged": Row("Loop over 100 tagged keys, node commands", NEAR, contention_loops.commands(loop_scripts.tagged_keys), BASELINE, at_most=1.05),
+    "prefetch-branches": Row("Loop with branches, node commands", NEAR, contention_loops.commands(loop_scripts.branches), BASELINE, at_most=1.05),
+    "prefetch-chase": Row("Pointer chase, node commands", NEAR, contention_loops.commands(loop_scripts.pointer_chase), BASELINE, at_most=1.05),
     "board-rate": Row("Leaderboard `MULTI`, 50 clients, per RT", DISTANT, rate(Board), BASELINE, at_least=0.9),
     "board-script": Row("Leaderboard script with `XADD`, 50 clients, per RT", DISTANT, rate(BoardScript), BASELINE, at_least=5),
     "board-cost": Row("Leaderboard `MULTI`, node instructions", COUNTED, load_instructions(Board, CLIENTS), PLAIN, at_most=3.5),
