@@ -77,7 +77,8 @@ static const struct kw_sm txn_sm = {
         PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(COPYING) | PHASE(ACQUIRING) | RELEASE,
     .next[KW_PHASE_RESOLVING] = PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(PURGING) | RELEASE,
     .next[KW_PHASE_APPLYING] = PHASE(APPLYING) | PHASE(PARKING) | RELEASE,
-    .next[KW_PHASE_HOPPING] = PHASE(HOPPING) | PHASE(COPYING) | PHASE(ACQUIRING) | PHASE(PARKING) | RELEASE,
+    .next[KW_PHASE_HOPPING] =
+        PHASE(APPLYING) | PHASE(HOPPING) | PHASE(COPYING) | PHASE(ACQUIRING) | PHASE(PARKING) | RELEASE,
     .next[KW_PHASE_COPYING] = PHASE(COPYING) | PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
     .next[KW_PHASE_ACQUIRING] = PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(HOPPING) | RELEASE,
     .next[KW_PHASE_CONFIRMING] = PHASE(CONFIRMING) | PHASE(INSPECTING) | PHASE(HOPPING) | RELEASE,
@@ -270,9 +271,11 @@ static void abort_attempt(struct kw_txn *txn) {
     bool is_transient = is_refused || txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED ||
                         txn->status == KW_STATUS_LATE || txn->status == KW_STATUS_LOST;
     txn->summary.refusals += is_refused;
-    /* A garbled reply does not show that BEGIN has refused to run. */
-    bool may_have_run = txn->phase == KW_PHASE_BEGINNING && txn->status == KW_STATUS_ERROR &&
-                        kw_starts_with(txn->detail.data, txn->detail.len, "-ERR ");
+    /* Neither a garbled reply nor an error from inside the hop script shows that BEGIN has refused to run. */
+    const struct kw_str *error = &txn->detail;
+    bool may_have_run =
+        txn->phase == KW_PHASE_BEGINNING && txn->status == KW_STATUS_ERROR &&
+        (kw_starts_with(error->data, error->len, "-ERR ") || !kw_txn_is_rejection(error->data, error->len));
     if (txn->options.is_merged && !may_have_run && (!is_transient || txn->wait.holder_is_parked)) (void)cancel(txn);
     if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn);
     switch (txn->status) {
@@ -486,6 +489,8 @@ static void end_hopping(struct kw_txn *txn) {
         txn->hops.was_lost |= is_lost;
         txn->hops.takes_lock = false;
         advance(txn, KW_PHASE_ACQUIRING);
+    } else if (txn->status == KW_STATUS_OK && !txn->program.needs_hops) {
+        advance(txn, KW_PHASE_APPLYING); /* it has fetched the lost result of a BEGIN that finished on copies */
     } else if (succeeded(txn)) {
         continue_hops(txn);
     }
@@ -647,7 +652,8 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     txn->home_slot = program->key_count ? program->keys[program->home_key]->slot : options->default_slot;
     txn->tries_reads = !program->writes && (!program->script_writes || options->expects_reads);
     txn->tries_home = options->expects_home && program->needs_hops && !options->client_watches;
-    KW_ASSERT(!options->copies_keys || (program->command_count == 1 && !txn->tries_home && !options->client_watches));
+    KW_ASSERT(!options->copies_keys ||
+              ((program->command_count == 1 || options->is_merged) && !options->client_watches));
     return txn;
 }
 

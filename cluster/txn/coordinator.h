@@ -11,6 +11,7 @@
  *
  * The keys on the home shard are not locked if BEGIN finishes with them. That is always so in a batch. A script can
  * finish in BEGIN too, if LOCK has returned copies of its other keys. Its writes to those then become a batch.
+ * Several scripts can share such a BEGIN (module/txn/merged_scripts.c).
  *
  * A step that has taken its node down twice is not sent again. Its transaction is parked, and keeps its locks.
  *
@@ -62,7 +63,7 @@ struct kw_txn_options {
     bool takes_token;      /* its scripts are expected to lock undeclared keys */
     bool expects_reads;    /* its scripts are not expected to write, although they may */
     bool expects_home;     /* its script is expected to only read, and only on the home shard */
-    bool copies_keys;      /* its one script runs on copies of the keys that are not on the home shard */
+    bool copies_keys;      /* its one script, or its merged ones, run on copies of the keys on other shards */
     bool is_merged;        /* it has several clients' commands, so it cancels itself instead of failing them all */
     bool client_watches;   /* the client has watched keys, which are among the program's */
     bool lacks_module;     /* a node is known to lack the module, so only a single read can run, in a script */
@@ -108,10 +109,10 @@ struct kw_txn_summary {
     bool distributed;      /* it involved several shards */
     bool used_remote;      /* it needed an undeclared key on another shard */
     unsigned levels;       /* the token_levels that would have covered the keys that it has used */
-    bool read_at_home;     /* it finished in its first hop, without writing */
+    bool read_at_home;     /* it finished in its first hop, without writing or using a copy */
     bool tried_copies;     /* its first hop ran with copies of keys */
     bool left_home;        /* its first hop did not finish the program */
-    size_t better_home;    /* index of a key that it needed before any on the home shard, or SIZE_MAX */
+    size_t better_home;    /* index of a key that would have saved steps as the home, or SIZE_MAX */
     bool ran;              /* all commands ran, and all scripts compiled */
     bool invalid_script;   /* a script did not compile */
     bool recovered;        /* it finished another coordinator's transaction */
@@ -189,6 +190,9 @@ bool kw_txn_cancel(struct kw_txn *txn);
  * they are all final. That can be long before the batch has finished on other shards.
  */
 bool kw_txn_append_results(const struct kw_txn *txn, size_t first, size_t count, struct kw_str *out);
+
+/* Returns true if the merged scripts from this index on will never run in this transaction, so they can run again. */
+bool kw_txn_has_skipped(const struct kw_txn *txn, size_t index);
 
 /* Returns the client's reply once, as soon as it is due. The caller may modify it. Otherwise returns NULL. */
 struct kw_str *kw_txn_take_reply(struct kw_txn *txn, const struct kw_txn_time *time);

@@ -82,6 +82,7 @@ struct kw_txn_reply {
 struct kw_txn_attempt {
     uint64_t started_us, locking_us; /* when it started, and how long its locks took */
     struct kw_slot_set locked;       /* slots where it may hold locks */
+    struct kw_slot_set unapplied;    /* slots with deferred writes that are not known to have run */
     bool can_lock, has_token;
     size_t token_len; /* of its token's prefix; SIZE_MAX if that is unknown */
     bool distributed; /* it took locks before BEGIN */
@@ -106,8 +107,9 @@ struct kw_txn_hops {
     uint64_t written_keys; /* a Bloom filter that the nodes keep */
     unsigned failures;     /* of the next hop, in case its node loses the count along with its data */
     bool at_home, has_written, acquired, deadlocked;
-    bool owes_writes;      /* the script has deferred writes that have not run yet */
+    bool owes_writes;      /* the script, or a merged one before it, has deferred writes that have not run yet */
     bool is_stopping;      /* it has exceeded `max_hops`, and continues only for those writes */
+    bool used_copy;        /* the last hop has run a call on a copy */
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
     bool takes_lock;       /* the next hop locks `entry_key` itself, without ACQUIRING and CONFIRMING */
     bool was_lost;         /* such a hop may still reach its node */

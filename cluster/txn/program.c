@@ -31,6 +31,14 @@ struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program,
     return node ? KW_CONTAINER_OF(node, struct kw_txn_key, node) : NULL;
 }
 
+size_t kw_txn_program_index_of(const struct kw_txn_program *program, struct kw_arg name) {
+    const struct kw_txn_key *key = kw_txn_program_find_key(program, name);
+    for (size_t i = 0; key && i < program->key_count; i++) {
+        if (program->keys[i] == key) return i;
+    }
+    return SIZE_MAX;
+}
+
 struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, struct kw_arg name) {
     struct kw_txn_key *key = kw_txn_program_find_key(program, name);
     if (key) return key;
@@ -140,7 +148,15 @@ void kw_txn_program_add_reply(struct kw_txn_program *program, const struct kw_ar
 }
 
 void kw_txn_program_append(struct kw_txn_program *program, const struct kw_txn_program *other) {
-    KW_ASSERT(!program->needs_hops && !other->needs_hops);
+    KW_ASSERT(program->command_count == 0 || program->needs_hops == other->needs_hops);
+    KW_ASSERT(!other->has_undeclared);
+    for (size_t i = 0; i < other->source_count; i++) {
+        const struct kw_txn_source *source = &other->sources[i];
+        add_source(program, &(struct kw_arg){source->sha1, KW_SHA1_HEX},
+                   &(struct kw_arg){source->text.data, source->text.len});
+    }
+    if (other->prefetch_prefix.len > 0)
+        kw_str_set(&program->prefetch_prefix, other->prefetch_prefix.data, other->prefetch_prefix.len);
     for (size_t i = 0; i < other->command_count; i++) {
         struct kw_txn_command *command = begin_command(program, other->commands[i].kind);
         *command = other->commands[i];
@@ -149,7 +165,9 @@ void kw_txn_program_append(struct kw_txn_program *program, const struct kw_txn_p
     kw_str_append(&program->frames, other->frames.data, other->frames.len);
     for (size_t i = 0; i < other->key_count; i++)
         kw_txn_program_add_key(program, other->keys[i]->name)->declared = true;
+    program->needs_hops = other->needs_hops;
     program->writes |= other->writes;
+    program->script_writes |= other->script_writes;
     program->needs_memory |= other->needs_memory;
 }
 

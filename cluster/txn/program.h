@@ -102,7 +102,10 @@ struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, struct
 /* Returns NULL if the program does not have the key. */
 struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, struct kw_arg name);
 
-/* Appends copies of the commands of `other`. Both programs must be batches. */
+/* Returns the key's index in `keys`, or SIZE_MAX. */
+size_t kw_txn_program_index_of(const struct kw_txn_program *program, struct kw_arg name);
+
+/* Appends copies of the commands of `other`. Both programs must be batches, or have only scripts. */
 void kw_txn_program_append(struct kw_txn_program *program, const struct kw_txn_program *other);
 
 /* Turns the program into a batch, and appends commands in RESP. Returns false unless they are valid in a batch. */

@@ -122,12 +122,13 @@ static void take_slot_list(struct kw_txn *txn, struct kw_resp_reader *reader, bo
     }
 }
 
-/* Records the key that the first hop needed before making any call. Starting there would have saved that hop. */
+/*
+ * Records the key that the first hop needed before making any call, or for which a copy was not enough. Starting there
+ * would have saved hops.
+ */
 static void record_better_home(struct kw_txn *txn, struct kw_arg wanted) {
-    const struct kw_txn_key *key = kw_txn_program_find_key(&txn->program, wanted);
-    for (size_t i = 0; key && key->declared && i < txn->program.key_count; i++) {
-        if (txn->program.keys[i] == key) txn->summary.better_home = i;
-    }
+    size_t index = kw_txn_program_index_of(&txn->program, wanted);
+    if (index != SIZE_MAX && txn->program.keys[index]->declared) txn->summary.better_home = index;
 }
 
 void kw_txn_grow_replies(struct kw_txn *txn, size_t count) {
@@ -135,14 +136,33 @@ void kw_txn_grow_replies(struct kw_txn *txn, size_t count) {
     memset(txn->replies + count, 0, (txn->program.command_count + 1 - count) * sizeof(*txn->replies));
 }
 
-/* The script has finished on copies of its keys. Its writes to them remain, as a batch. */
+/* The scripts have finished on copies of their keys. Their writes to them remain, as a batch. */
 static void take_deferred(struct kw_txn *txn, struct kw_resp_reader *reader) {
-    reader->failed |= !txn->attempt.copies_keys || !txn->program.needs_hops;
+    size_t scripts = txn->program.command_count;
+    reader->failed |= !txn->attempt.copies_keys || txn->hops.cursor < scripts;
     struct kw_arg frames = kw_resp_take_string(reader);
     if (reader->failed) return;
     reader->failed = !kw_txn_program_add_deferred(&txn->program, frames);
-    kw_txn_grow_replies(txn, 1);
-    txn->replies[0].ran = true;
+    kw_txn_grow_replies(txn, scripts);
+    for (size_t i = scripts; i < txn->program.command_count; i++) {
+        int slot = txn->program.commands[i].slot;
+        if (slot >= 0) kw_slot_set_add(&txn->attempt.unapplied, (unsigned)slot);
+    }
+}
+
+/* Removes the merged scripts that the first hop has not started. Their keys stay locked until the release. */
+static void take_skipped(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    size_t started = (size_t)kw_resp_take_integer(reader);
+    reader->failed |= !txn->options.is_merged && !txn->recovering;
+    reader->failed |= started < MAX(txn->hops.cursor, 1) || started > txn->program.command_count;
+    if (!reader->failed) txn->program.command_count = started;
+}
+
+/* The node names a copy if the script has used no key of its own. A script that only reads needs no locks there. */
+static void take_used_copy(struct kw_txn *txn, struct kw_resp_reader *reader, bool writes) {
+    if (kw_resp_take_array(reader) == 0) return;
+    struct kw_arg key = kw_resp_take_string(reader);
+    if (!writes) record_better_home(txn, key);
 }
 
 static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
@@ -154,13 +174,15 @@ static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
 
 /* Reads the fields of reply_with_result() in module/txn/hops.c. */
 static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
-    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4, COPIES = 8, OWES_WRITES = 16, FLAG_BITS = 5 };
+    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4, COPIES = 8 };
+    enum { SKIPS = 16, OWES_WRITES = 32, USED_COPY = 64, FLAG_BITS = 7 };
     struct kw_resp_reader *reader = &parts->fields;
     long long flags = kw_resp_take_integer(reader);
     txn->hops.has_written = flags & WROTE;
     txn->hops.owes_writes = flags & OWES_WRITES;
     txn->hops.written_keys = (uint64_t)flags >> FLAG_BITS;
     txn->hops.acquired = flags & HOLDS_WANTED_KEY;
+    txn->hops.used_copy = flags & USED_COPY;
     size_t finished = kw_resp_take_array(reader);
     reader->failed |= finished > txn->program.command_count - txn->hops.cursor;
     for (size_t i = 0; i < finished && !reader->failed; i++) take_command_reply(txn, txn->hops.cursor++, parts);
@@ -177,6 +199,8 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
         txn->hops.segment_count++;
         txn->hops.revisits += txn->hops.acquired;
     }
+    if (flags & SKIPS) take_skipped(txn, reader);
+    if (flags & USED_COPY) take_used_copy(txn, reader, flags & DEFERS);
     if (txn->phase == KW_PHASE_BEGINNING) {
         txn->summary.tried_copies = txn->attempt.copies_keys;
         txn->summary.left_home = txn->hops.cursor < txn->program.command_count;
@@ -188,12 +212,13 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
         set_text(&txn->hops.copy->source, kw_resp_take_string(reader));
         set_text(&txn->hops.copy->copy, kw_resp_take_string(reader));
     }
+    bool is_misplaced = txn->attempt.copies_keys || (txn->hops.cursor == 0 && segment.len == 0);
     txn->hops.at_home = kw_resp_peek(reader) != '$';
     for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
         struct kw_arg key = kw_resp_take_string(reader);
         if (i == 0) set_text(&txn->hops.entry_key, key);
         kw_txn_cover_key(txn, key);
-        if (i == 0 && txn->hops.count == 0 && txn->hops.cursor == 0 && segment.len == 0) record_better_home(txn, key);
+        if (i == 0 && txn->hops.count == 0 && is_misplaced) record_better_home(txn, key);
         if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, key);
     }
     txn->hops.count++;
@@ -236,6 +261,8 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
     case KW_PHASE_APPLYING:
         take_batch_replies(txn, step, parts);
         mark_step_slots(txn, step, false);
+        for (size_t i = 0; i < step->slots.len / sizeof(uint16_t); i++)
+            kw_slot_set_remove(&txn->attempt.unapplied, ((const uint16_t *)step->slots.data)[i]);
         break;
     case KW_PHASE_COPYING:
         set_text(step->call.read_only ? &txn->hops.copy->next_to : &txn->hops.copy->stored,
@@ -318,9 +345,6 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
         } else if (txn->takes_over) {
             if (!kw_txn_program_load(&txn->program, reader)) reader->failed = true; /* this proxy cannot run it */
             kw_txn_grow_replies(txn, 0);
-        } else if (txn->attempt.copies_keys) {
-            token = kw_resp_take_string(reader);
-            if (kw_starts_with(token.data, token.len, "batch")) take_deferred(txn, reader);
         }
         txn->heartbeat = heartbeat;
     }
@@ -362,9 +386,12 @@ static void report_conflict(const struct kw_txn *txn, const struct kw_txn_step *
 
 enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn_step *step,
                                          enum kw_txn_outcome outcome, const struct kw_arg *reply) {
-    struct kw_txn_reply *first = kw_txn_counts_attempts(txn) ? kw_txn_first_reply(txn, step) : NULL;
+    bool counts_attempts = kw_txn_counts_attempts(txn);
+    /* This is an index, because a reply with deferred writes reallocates the entries. */
+    size_t first = counts_attempts ? (size_t)(kw_txn_first_reply(txn, step) - txn->replies) : 0;
     enum kw_txn_status status = KW_STATUS_LOST;
-    if (outcome == KW_TXN_UNANSWERED && step->call.runs_commands) take_silence(txn, first && first->is_recorded);
+    if (outcome == KW_TXN_UNANSWERED && step->call.runs_commands)
+        take_silence(txn, counts_attempts && txn->replies[first].is_recorded);
     if (outcome == KW_TXN_REPLIED) {
         status = take_reply(txn, step, reply);
     } else if (outcome == KW_TXN_NOT_SENT) {
@@ -379,7 +406,7 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
     if (is_contended) report_conflict(txn, step);
     if (is_contended || status == KW_STATUS_PAUSED || status == KW_STATUS_MOVED)
         txn->summary.blocked_us = txn->time.now_us;
-    if (first) first->is_recorded = status == KW_STATUS_RECORDED;
+    if (counts_attempts) txn->replies[first].is_recorded = status == KW_STATUS_RECORDED;
     return status;
 }
 
@@ -448,9 +475,37 @@ static bool has_results(const struct kw_txn *txn, size_t first, size_t count) {
     return count == 0;
 }
 
+bool kw_txn_has_skipped(const struct kw_txn *txn, size_t index) {
+    return index >= txn->program.command_count - txn->program.deferred_count;
+}
+
+static bool has_unapplied_key(const struct kw_txn *txn, const struct kw_txn_command *script) {
+    struct kw_resp_reader frame = kw_resp_reader_over(txn->program.frames.data + script->offset, script->len);
+    (void)kw_resp_take_array(&frame);
+    (void)kw_resp_take_string(&frame); /* EVALSHA */
+    (void)kw_resp_take_string(&frame); /* the digest */
+    struct kw_arg numkeys = kw_resp_take_string(&frame);
+    long long count = 0;
+    for ((void)kw_arg_int(&numkeys, &count); count > 0; count--) {
+        struct kw_arg key = kw_resp_take_string(&frame);
+        if (kw_slot_set_has(&txn->attempt.unapplied, kw_slot_of_key(key.data, key.len))) return true;
+    }
+    return false;
+}
+
+/* A script has its result before its deferred writes have run. Those can still fail, for example if they are parked. */
+static bool is_script_final(const struct kw_txn *txn, size_t index) {
+    if (txn->summary.ran || txn->summary.invalid_script) return true;
+    if (!txn->attempt.committed || index >= txn->hops.cursor) return false;
+    if (!txn->program.needs_hops) return !has_unapplied_key(txn, &txn->program.commands[index]);
+    bool may_start_over = !txn->hops.has_written && !txn->replied;
+    return !may_start_over && !txn->hops.owes_writes;
+}
+
 bool kw_txn_append_results(const struct kw_txn *txn, size_t first, size_t count, struct kw_str *out) {
     /* A batch that only reads starts over if it loses a reply, and all results must come from the same attempt. */
     bool is_final = txn->summary.ran || (txn->attempt.committed && txn->program.writes);
+    if (txn->program.source_count > 0) is_final = is_script_final(txn, first);
     if (!is_final || !has_results(txn, first, count)) return false;
     for (const struct kw_txn_reply *result = txn->replies + first; count > 0; count--, result++)
         kw_str_append(out, txn->reply_bytes.data + result->offset, result->len);
@@ -459,7 +514,7 @@ bool kw_txn_append_results(const struct kw_txn *txn, size_t first, size_t count,
 
 void kw_txn_reply_results(struct kw_txn *txn) {
     size_t count = txn->program.command_count - txn->program.deferred_count;
-    txn->summary.read_at_home = txn->hops.count == 1 && !txn->hops.has_written;
+    txn->summary.read_at_home = txn->hops.count == 1 && !txn->hops.has_written && !txn->hops.used_copy;
     if (!has_results(txn, 0, count)) {
         kw_txn_reply_lost(txn);
         return;

@@ -453,6 +453,7 @@ static void plan_begin(struct kw_txn *txn) {
     header.copying = txn->attempt.copies_keys && will_lock ? txn : NULL;
     add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->attempt.locks_home);
     set_flag(&header, "distributed", txn->attempt.distributed);
+    set_flag(&header, "merged", txn->options.is_merged && program->needs_hops);
     set_flag(&header, "tries_home", txn->tries_home);
     set_flag(&header, "writes", program->writes);
     /* The node applies its own maxmemory rule to a script outside MULTI, in whichever hop it first writes. */
@@ -598,7 +599,6 @@ static void plan_resolve(struct kw_txn *txn) {
     struct kw_txn_step *step = step_for(txn, txn->home_slot);
     struct header header = new_header(txn, "resolve");
     set_flag(&header, "take_over", txn->takes_over);
-    set_flag(&header, "wants_program", txn->takes_over || txn->attempt.copies_keys);
     put_header(step, &header, txn->program.resp);
     step->call.replicate = step->call.needs_barrier = true;
 }

@@ -54,9 +54,8 @@ void kw_script_profile_record(struct kw_script_profile *profile, const struct kw
         if (!summary->left_home && profile->copy_doubt > 0) profile->copy_doubt--;
         if (summary->left_home && profile->copy_doubt < MAX_COPY_DOUBT) profile->copy_doubt += COPY_PENALTY;
         profile->copy_skips = !summary->left_home || kw_script_profile_trusts_copies(profile) ? 0 : COPY_SKIPS;
-    } else {
-        if (summary->read_at_home && profile->home_score < MAX_HOME_SCORE) profile->home_score += HOME_REWARD;
-        if (!summary->read_at_home && profile->home_score > 0) profile->home_score--;
-        if (summary->better_home != SIZE_MAX) profile->home_key = (unsigned)summary->better_home;
     }
+    if (summary->read_at_home && profile->home_score < MAX_HOME_SCORE) profile->home_score += HOME_REWARD;
+    if (!summary->read_at_home && profile->home_score > 0) profile->home_score--;
+    if (summary->better_home != SIZE_MAX) profile->home_key = (unsigned)summary->better_home;
 }

@@ -9,8 +9,8 @@
  * separately.
  *
  * If a script declares keys on several shards, the profile also learns which key it uses first, and whether it often
- * finishes after reading on that key's shard. If one of them is contended, it learns whether the script can finish on
- * that key's shard with copies of the others.
+ * finishes after reading on that key's shard. It also learns whether the script can finish on one shard with copies of
+ * its other keys, and which key cannot be copied.
  *
  * Not thread-safe.
  */
@@ -30,7 +30,7 @@ struct kw_script_reach {
 
 struct kw_script_profile {
     struct kw_script_reach untagged, tagged;
-    unsigned home_key;   /* the index of the declared key that it is expected to use first */
+    unsigned home_key;   /* the index of the declared key that it is expected to use first, or cannot copy */
     unsigned home_score; /* rises with calls that only read on the home shard, and falls with others */
     unsigned copy_doubt; /* rises with calls that cannot finish with copies of their keys, and falls with others */
     unsigned copy_skips; /* the calls to run without copies before the next try */
@@ -51,7 +51,7 @@ void kw_script_reach_record(struct kw_script_reach *reach, const struct kw_txn_s
 /* Returns true if a call with keys on several shards is likely enough to only read on its home shard. */
 bool kw_script_profile_expects_home(const struct kw_script_profile *profile);
 
-/* Returns true if the next call with a contended key should try to finish with copies of its other keys. */
+/* Returns true if the next call should try to finish with copies of its other keys. */
 bool kw_script_profile_tries_copies(struct kw_script_profile *profile);
 
 /* Returns true if such a call is likely enough to finish that calls need not take turns on the contended key. */

@@ -773,6 +773,9 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
     if (p->deleted && p->jumps) facts->flags |= KW_SCRIPT_USE_AFTER_DELETE;
     if (uses_reply_of_publish(facts)) facts->flags |= KW_SCRIPT_COUNTS_SUBSCRIBERS;
     if (memmem(text.data, text.len, "randomseed", strlen("randomseed"))) facts->flags |= KW_SCRIPT_RANDOMSEED;
+    if (memmem(text.data, text.len, "setresp", strlen("setresp")) ||
+        memmem(text.data, text.len, "set_repl", strlen("set_repl")))
+        facts->flags |= KW_SCRIPT_SETS_MODE;
     if (p->failed) facts->protection_count = 0; /* a syntax error must quote the client's text */
     kw_free(p->variables);
     kw_free(p);

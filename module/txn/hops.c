@@ -119,7 +119,7 @@ static kw_text suspend_expiration(kw_step *s, const kw_key *key) {
     long long horizon_ms = s->hop->large.is_needed ? INT64_MAX : EXPIRY_HORIZON_MS;
     long long at_ms = s->server->get_expiry(key->name);
     if (at_ms < 0 || at_ms - s->server->now_ms() >= horizon_ms) return TEXT("");
-    set_expiry(s, key, KW_NO_EXPIRY);
+    kw_lock_suspend_expiry(s, key->name, at_ms);
     kw_text real = kw_arena_integer(&s->scratch, at_ms == key->temporary_expiry_ms ? key->expiry_ms : at_ms);
     return kw_arena_join(&s->scratch, LIST(TEXT("@"), real));
 }
@@ -185,10 +185,14 @@ static bool ends_as_batch(const kw_hop *h) {
 static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
     kw_buffer *reply = &h->step->reply;
     kw_list wanted = kw_buffer_list(&h->wanted);
+    size_t started = h->finished + h->is_suspended;
     bool has_prefix = h->step->flags.has_undeclared && h->used;
     int flags = (h->has_written ? KW_RESULT_WROTE : 0) | (h->holds_wanted ? KW_RESULT_HOLDS_WANTED_KEY : 0);
     flags |= (ends_as_batch(h) ? KW_RESULT_DEFERS : 0) | (h->large.copy.bytes ? KW_RESULT_COPIES : 0);
     if (h->is_suspended && kw_journal_owes_writes(&h->journal)) flags |= KW_RESULT_OWES_WRITES;
+    if (h->step->flags.merged && started < h->frames.count) flags |= KW_RESULT_SKIPS;
+    if (h->merged.owes_writes) flags |= KW_RESULT_OWES_WRITES;
+    if (h->first_copy.bytes) flags |= KW_RESULT_USED_COPY;
     kw_buffer_header(reply, ':', (long long)h->step->written_keys << KW_RESULT_FLAG_BITS | flags);
     kw_buffer_header(reply, '*', (long long)h->finished);
     kw_buffer_text(reply, kw_buffer_contents(&h->replies));
@@ -196,9 +200,22 @@ static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
     kw_buffer_bulk(reply, released);
     kw_buffer_strings(reply, has_prefix ? LIST(common_prefix(h)) : (kw_list){0});
     kw_buffer_bulk(reply, h->is_suspended ? kw_buffer_contents(&h->journal.log) : TEXT(""));
+    if (flags & KW_RESULT_SKIPS) kw_buffer_header(reply, ':', (long long)started);
+    if (flags & KW_RESULT_USED_COPY) kw_buffer_strings(reply, h->used ? (kw_list){0} : LIST(h->first_copy));
     if (ends_as_batch(h)) kw_buffer_bulk(reply, kw_buffer_contents(&h->deferred));
     if (h->large.copy.bytes) kw_buffer_strings(reply, LIST(h->large.source, h->large.copy));
     for (size_t i = 0; i < wanted.count; i++) kw_buffer_bulk(reply, wanted.items[i]);
+}
+
+/* Adds the step's reply and its scripts' results to the record, together with `fields`. See repeat_result(). */
+static void store_reply(kw_hop *h, kw_buffer *fields) {
+    kw_step *s = h->step;
+    kw_buffer stored = {.arena = &s->arena};
+    kw_buffer_bulk(&stored, kw_buffer_contents(&s->reply));
+    kw_buffer_bulk(&stored, h->packed_results);
+    kw_buffer_push(fields, h->number);
+    kw_buffer_push(fields, kw_buffer_contents(&stored));
+    kw_step_set_fields(s, kw_slot_key(&s->arena, h->entry_slot, "txn:", s->id), kw_buffer_list(fields));
 }
 
 /*
@@ -207,16 +224,11 @@ static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
  */
 static void store_result(kw_hop *h, kw_buffer *slots, kw_buffer *fields, bool continues) {
     kw_step *s = h->step;
-    kw_buffer stored = {.arena = &s->arena};
     kw_buffer_header(slots, ':', h->entry_slot);
     hold_used_keys(h, slots, continues);
     if (h->large.copy.bytes && !kw_lock_find(s, h->large.copy).owner.length) kw_lock_set(s, h->large.copy, TEXT(""));
     reply_with_result(h, kw_buffer_contents(slots), TEXT(""));
-    kw_buffer_bulk(&stored, kw_buffer_contents(&s->reply));
-    kw_buffer_bulk(&stored, h->packed_results);
-    kw_buffer_push(fields, h->number);
-    kw_buffer_push(fields, kw_buffer_contents(&stored));
-    kw_step_set_fields(s, kw_slot_key(&s->arena, h->entry_slot, "txn:", s->id), kw_buffer_list(fields));
+    store_reply(h, fields);
 }
 
 /* Starts a reply that pauses the hop, or passes stored results to the script. `count` more elements follow. */
@@ -246,7 +258,9 @@ static void commit(kw_hop *h) {
     kw_buffer slots = {.arena = &s->arena}, fields = {.arena = &s->arena};
     for (size_t i = 0; i < s->keys.count; i++) {
         if (kw_hop_key(h, s->keys.items[i])->state == KW_KEY_AVAILABLE) continue;
-        kw_lock_take(s, s->keys.items[i], TEXT(""));
+        /* The home slot may have migrated next to a copied key. Locking that again would lose its expiry time. */
+        if (!kw_text_equals(kw_lock_find(s, s->keys.items[i]).owner, s->id))
+            kw_lock_take(s, s->keys.items[i], TEXT(""));
         kw_buffer_header(&slots, ':', kw_text_slot(s->keys.items[i]));
     }
     kw_lock_set(s, kw_slot_key(&s->arena, s->home_slot, "txn:", s->id), TEXT(""));
@@ -395,7 +409,8 @@ static bool end_commands(kw_hop *h, const kw_buffer *replies, size_t count) {
 /* Runs commands until one is suspended or is a script, and then ends the hop or pauses it. */
 static bool run_program(kw_hop *h) {
     kw_step *s = h->step;
-    while (h->finished < h->frames.count && !h->is_suspended && kw_step_check_request(s, kw_journal_open(h))) {
+    while (h->finished < h->frames.count && !h->is_suspended && kw_merged_admit_next(h)) {
+        if (!kw_step_check_request(s, kw_journal_open(h)) || !kw_merged_run_owed_writes(h)) break;
         kw_buffer replies = {.arena = &s->arena};
         kw_arena_reset(&s->scratch);
         if (h->kinds.bytes[h->finished] == 's') return start_script(h, h->frames.items[h->finished]);
@@ -506,14 +521,18 @@ static void finish_first(kw_hop *h) {
     if (h->is_suspended) check_room_for_journal(h);
     if (h->is_refused) return;
     if (ends_as_batch(h)) {
-        if (!kw_step_check_memory(h->step, h->entry_slot)) return;
+        if (!kw_step_check_memory(h->step, h->entry_slot) || pauses_to_store(h, false)) return;
         kw_step_commit_batch(h->step, kw_buffer_contents(&h->deferred));
         reply_with_result(h, TEXT(""), TEXT(""));
+        store_reply(h, &(kw_buffer){.arena = &h->step->arena});
     } else if (!h->is_suspended && !(h->step->flags.distributed && h->has_written)) {
         reply_with_result(h, TEXT(""), TEXT(""));
     } else if (!restarts(h) && kw_step_check_memory(h->step, h->entry_slot) && !pauses_to_store(h, true)) {
+        kw_merged_pass_on_writes(h);
         commit(h);
     }
+    if (h->is_storing) return;
+    for (const kw_key *key = h->used; key; key = key->next_used) undo_temporary_expiry(h->step, key);
 }
 
 static bool open_first(kw_hop *h) {
@@ -638,6 +657,12 @@ static bool open_forwarded(kw_hop *h) {
 
 /* ---- Interface */
 
+static bool has_only_scripts(const kw_hop *h) {
+    for (size_t i = 0; i < h->kinds.length; i++)
+        if (h->kinds.bytes[i] != 's') return false;
+    return true;
+}
+
 bool kw_hop_start(kw_step *s, kw_text name) {
     kw_hop *h = s->hop = kw_arena_alloc(&s->arena, sizeof *h);
     *h = (kw_hop){.step = s,
@@ -655,7 +680,9 @@ bool kw_hop_start(kw_step *s, kw_text name) {
     kw_text nonce = kw_step_take(s), deadlocked_key = kw_step_take(s);
     h->segments = kw_step_take_list(s);
     if (!kw_step_check_request(s, h->frames.count == h->kinds.length && h->sources.count % 2 == 0)) return false;
-    bool may_copy = kw_text_is(name, "first") && kw_text_is(h->kinds, "s") && s->flags.distributed;
+    bool starts_scripts = kw_text_is(name, "first") && has_only_scripts(h);
+    if (s->flags.merged && !kw_step_check_request(s, starts_scripts)) return false;
+    bool may_copy = starts_scripts && (s->flags.merged || h->frames.count == 1) && s->flags.distributed;
     if (s->flags.copies && !kw_step_check_request(s, may_copy && kw_copies_open(h))) return false;
     bool may_run = false;
     if (kw_text_is(name, "forwarded")) {

@@ -70,7 +70,6 @@ static kw_text make_payload(kw_step *s, kw_text key, long long expiry_ms) {
     return stub_payload(s, kw_reply_string(kw_reply_field(description, "last-generated-id")));
 }
 
-/* Without its expiry time, the key is also safe from a volatile-* eviction policy. */
 void kw_copy_lock_key(kw_step *s, kw_text key) {
     if (kw_lock_find(s, key).owner.length) return; /* locking it again would lose its expiry time */
     long long expiry_ms = s->server->get_expiry(key);
@@ -78,7 +77,7 @@ void kw_copy_lock_key(kw_step *s, kw_text key) {
     kw_text expiry = kw_arena_integer(&s->scratch, expiry_ms);
     bool suspends = payload.bytes && expiry_ms >= 0;
     kw_lock_take(s, key, suspends ? kw_arena_join(&s->scratch, LIST(TEXT("@"), expiry)) : TEXT(""));
-    if (suspends) kw_step_require(s, s->error.length || s->server->set_expiry(key, KW_NO_EXPIRY));
+    if (suspends) kw_lock_suspend_expiry(s, key, expiry_ms);
     if (!payload.bytes) return;
     kw_buffer_bulk(&s->reply, key);
     kw_buffer_bulk(&s->reply, expiry);

@@ -53,3 +53,5 @@ int kw_locks_count_parked(void); /* such slots */
 void kw_locks_on_config_change(void);
 /* Returns why the node cannot take locks now, as a status of KW.ENTER, or NULL. One reason is `reserved`. */
 const char *kw_lock_obstacle(bool reserved);
+/* Returns true if the eviction policy could choose a lock hash, were the node to fill up. */
+bool kw_locks_are_evictable(void);

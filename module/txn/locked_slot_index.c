@@ -296,10 +296,14 @@ void kw_locks_on_config_change(void) {
     eviction_policy = POLICY_UNKNOWN;
 }
 
-static bool may_evict_locks(void) {
-    if (rm.GetUsedMemoryRatio() < KW_EVICTION_THRESHOLD) return false;
+bool kw_locks_are_evictable(void) {
+    if (rm.GetUsedMemoryRatio() <= 0) return false; /* there is no limit */
     if (eviction_policy == POLICY_UNKNOWN) eviction_policy = kw_info_evicts_any_key() ? POLICY_ALL_KEYS : POLICY_OTHER;
     return eviction_policy == POLICY_ALL_KEYS;
+}
+
+static bool may_evict_locks(void) {
+    return rm.GetUsedMemoryRatio() >= KW_EVICTION_THRESHOLD && kw_locks_are_evictable();
 }
 
 const char *kw_lock_obstacle(bool reserved) {

@@ -219,7 +219,10 @@ bool kw_call_start(kw_hop *h, const kw_call *call, kw_text *reply) {
         *reply = replay(h, call, entry);
         return false;
     }
-    if (h->copies.count && kw_copy_intercept(h, call, reply)) return false;
+    if (h->copies.count && kw_copy_intercept(h, call, reply)) {
+        if (!h->first_copy.bytes) h->first_copy = kw_arena_copy(&h->step->arena, call->keys.items[0]);
+        return false;
+    }
     for (size_t i = 0; i < call->keys.count; i++) {
         kw_text name = call->keys.items[i];
         if (kw_hop_use(h, name, call->writes)) continue;

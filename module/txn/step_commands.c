@@ -334,6 +334,7 @@ static kw_step_server server = {
     .notify = notify,
     .unblock = unblock,
     .check_memory = check_memory,
+    .has_evictable_locks = kw_locks_are_evictable,
     .obstacle = kw_lock_obstacle,
     .reserve = kw_reservation_set,
     .is_reserved = kw_reservation_blocks,

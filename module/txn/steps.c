@@ -185,6 +185,18 @@ void kw_lock_take(kw_step *s, kw_text key, kw_text detail) {
     kw_lock_set(s, key, detail);
 }
 
+/*
+ * Without an expiry time, the key is also safe from a volatile-* eviction policy. But an allkeys-* policy can evict the
+ * lock, which has the only record of that time. A rate limiter's counter would then block its user forever. Such a node
+ * only postpones the expiration. A longer transaction then loses the key, as it could through eviction anyway.
+ */
+void kw_lock_suspend_expiry(kw_step *s, kw_text key, long long at_ms) {
+    enum { POSTPONED_MS = 10 * 60 * 1000 };
+    bool postpones = s->server->has_evictable_locks();
+    long long later_ms = postpones ? s->server->now_ms() + POSTPONED_MS : KW_NO_EXPIRY;
+    if (!postpones || later_ms > at_ms) kw_step_require(s, s->error.length || s->server->set_expiry(key, later_ms));
+}
+
 static bool check_owner(kw_step *s, kw_text key, kw_lock held) {
     if (kw_step_check(s, held.owner.length == 0 || kw_text_equals(held.owner, s->id), "CONFLICT")) return true;
     kw_buffer_bulk(&s->reply, held.owner);
@@ -248,9 +260,11 @@ typedef struct overdue_key {
 /* With a list in `overdue`, the key does not expire during this step. The caller must then call expire_overdue(). */
 static void restore_expiry(kw_step *s, kw_text key, long long at_ms, overdue_key **overdue) {
     long long soon_ms = overdue ? s->server->now_ms() + 1 : 0;
-    if (overdue && at_ms < soon_ms) {
+    /* If the key was evicted under its lock, a deferred INCR must not bring it back without an expiry time. */
+    bool is_evicted = overdue && s->server->get_expiry(key) == KW_NO_KEY;
+    if (is_evicted || (overdue && at_ms < soon_ms)) {
         overdue_key *added = kw_arena_alloc(&s->arena, sizeof *added);
-        *added = (overdue_key){*overdue, kw_arena_copy(&s->arena, key), at_ms, soon_ms};
+        *added = (overdue_key){*overdue, kw_arena_copy(&s->arena, key), at_ms, is_evicted ? KW_NO_EXPIRY : soon_ms};
         *overdue = added;
         at_ms = soon_ms;
     }
@@ -455,7 +469,7 @@ static void step_resolve(kw_step *s) {
     /* No heartbeat gets through during a failover. A new primary reports another value, so a recovery starts over. */
     long long heartbeats = kw_step_get_count(s, record_name(s), TEXT("heartbeat"), 0);
     kw_buffer_header(&s->reply, ':', s->server->node->primary_since_ms + heartbeats);
-    if (s->flags.wants_program) reply_with_program(s);
+    if (s->flags.take_over) reply_with_program(s);
 }
 
 /*

@@ -87,6 +87,8 @@ typedef struct {
 
     /* Returns the server's error if it is above maxmemory, or an empty text. `slot` is local. */
     kw_text (*check_memory)(kw_arena *arena, int slot);
+    /* See kw_locks_are_evictable(). */
+    bool (*has_evictable_locks)(void);
     /* See kw_lock_obstacle(), kw_reservation_set(), kw_reservation_blocks() and kw_rejection_count(). */
     const char *(*obstacle)(bool reserved);
     void (*reserve)(int slot, uint64_t since_ms, uint64_t ttl_ms);

@@ -58,11 +58,11 @@
     X(takes_lock)       /* the hop may lock its first key itself */                                                    \
     X(leaves_tombstone) /* no delayed hop may do that anymore */                                                       \
     X(take_over)        /* the caller is going to finish the transaction */                                            \
-    X(wants_program)    /* it needs the program in the record */                                                       \
     X(repeated)         /* the step may have been sent before; the header then has two more arguments */               \
     X(limits_prefetch)  /* the header has the prefix of the undeclared keys that a loop may prefetch */                \
     X(lists_writes)     /* the header has `written_keys` */                                                            \
     X(copies)           /* locks return copies of small keys, and the header ends with those for the first hop */      \
+    X(merged)           /* the scripts are separate requests, so the first hop may skip the last ones */               \
     X(recorded)         /* the in-sync replicas have the record of this attempt */                                     \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
 
@@ -72,7 +72,8 @@ enum { KW_PROBED_SLOTS = 64, KW_SHA1_LENGTH = 40 };
 enum { KW_MAX_INDEXED_KEYS = 10000 }; /* in a hop; further keys get a kw_brief_key */
 /* The flags of a hop's result. The higher bits are `written_keys`. */
 enum { KW_RESULT_WROTE = 1, KW_RESULT_HOLDS_WANTED_KEY = 2, KW_RESULT_DEFERS = 4, KW_RESULT_COPIES = 8 };
-enum { KW_RESULT_OWES_WRITES = 16, KW_RESULT_FLAG_BITS = 5, KW_WRITTEN_KEY_BITS = 58 };
+enum { KW_RESULT_SKIPS = 16, KW_RESULT_OWES_WRITES = 32, KW_RESULT_USED_COPY = 64 };
+enum { KW_RESULT_FLAG_BITS = 7, KW_WRITTEN_KEY_BITS = 56 };
 
 typedef struct kw_hop kw_hop;
 
@@ -150,6 +151,8 @@ kw_lock kw_lock_find(kw_step *s, kw_text key);
 void kw_lock_set(kw_step *s, kw_text key, kw_text detail);
 /* Like kw_lock_set(), for a client's key that the transaction does not hold yet. */
 void kw_lock_take(kw_step *s, kw_text key, kw_text detail);
+/* Keeps a key from expiring at `at_ms`. The caller must store that time in its lock. */
+void kw_lock_suspend_expiry(kw_step *s, kw_text key, long long at_ms);
 /* Stores the record of a batch, whose commands on other shards are `frames`. This is the commit point. */
 void kw_step_commit_batch(kw_step *s, kw_text frames);
 /* Releases the transaction's locks in the slot, and deletes its record there. */
@@ -274,6 +277,15 @@ struct kw_hop {
     kw_table copies;    /* see key_copies.c */
     size_t copy_calls;  /* the script's calls that have run on them */
     kw_buffer deferred; /* the frames of those that wrote */
+    kw_text first_copy; /* the first key whose copy a call has used; without bytes if there is none */
+
+    /* merged_scripts.c */
+    struct {
+        long long started_ms;
+        size_t reply_bytes;    /* of the calls of the finished scripts */
+        size_t deferred_bytes; /* their part of `deferred` */
+        bool owes_writes;      /* a later hop must run some of those writes */
+    } merged;
 
     struct {
         bool is_needed;         /* the current command copies a value in parts, so it holds its keys for long */
@@ -369,6 +381,15 @@ kw_list kw_copy_keep_stream_id(kw_hop *h, kw_list argv);
 bool kw_copies_open(kw_hop *h);
 /* Returns true, and sets `*reply`, if it has run the current call on a copy. */
 bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply);
+
+/* ---- merged_scripts.c */
+
+/* Call this before each command, while the previous one still has its journal. Returns false to skip the rest. */
+bool kw_merged_admit_next(kw_hop *h);
+/* Journals the deferred writes of the finished scripts, for a first hop that commits with a suspended one. */
+void kw_merged_pass_on_writes(kw_hop *h);
+/* Runs those writes in a later hop. Returns false, and suspends the script, if some of them need another hop. */
+bool kw_merged_run_owed_writes(kw_hop *h);
 
 /* ---- large_values.c */
 

@@ -14,7 +14,11 @@
  * - After an error, a refusal or a lasting conflict, they form smaller batches, until the culprit runs alone.
  *
  * A batch that is merely slow stays together, because its members would cost the slow node much more on their own.
+ *
+ * A batch has either only scripts or none. Its node can skip the last scripts (module/txn/merged_scripts.c). Those form
+ * smaller batches too, so that they neither starve nor keep locking their keys in vain.
  */
+#include <string.h>
 #include <sys/param.h>
 
 #include "base/alloc.h"
@@ -23,6 +27,7 @@
 #include "proxy/request/active.h"
 #include "proxy/request/async.h"
 #include "proxy/txn/scheduler_internal.h"
+#include "proxy/txn/script_strategy.h"
 
 /* A node runs its part of a batch in one step, and serves nobody else meanwhile. */
 enum { MAX_KEYS = 1000, MAX_BYTES = 256 * 1024, MAX_REPLY_BYTES = 1024 * 1024 };
@@ -62,9 +67,15 @@ static struct kw_txn_batch sum_of(struct kw_txn_batch batch, const struct kw_txn
     return batch;
 }
 
+static bool are_compatible(const struct kw_txn_program *a, const struct kw_txn_program *b) {
+    const struct kw_str *prefix = &a->prefetch_prefix;
+    if (a->resp != b->resp || a->needs_hops != b->needs_hops || prefix->len != b->prefetch_prefix.len) return false;
+    return prefix->len == 0 || memcmp(prefix->data, b->prefetch_prefix.data, prefix->len) == 0;
+}
+
 static bool can_append(const struct kw_worker *worker, const struct kw_txn_batch *batch,
                        const struct kw_txn_batch *other) {
-    if (batch->first->job.program.resp != other->first->job.program.resp ||
+    if (!are_compatible(&batch->first->job.program, &other->first->job.program) ||
         batch->first->replicas != other->first->replicas)
         return false;
     struct kw_txn_batch sum = sum_of(*batch, other);
@@ -103,6 +114,8 @@ static void finish_member(struct kw_worker *worker, void *ctx) {
     } else {
         queued->may_merge = queued->max_batch_count > 1;
         queued->is_started = false;
+        /* A skipped script has only waited for its client's earlier ones, so its own time has not begun. */
+        if (!queued->summary.canceled && queued->follows_relative) queued->was_started = false;
         kw_request_end_async(worker, client);
         if (client->pipeline)
             kw_dispatch_retry_now(client->pipeline);
@@ -121,6 +134,7 @@ static void start_batch(struct kw_worker *worker, void *ctx) {
     struct kw_txn_program program = {.is_multi = true};
     for (struct kw_queued_txn *queued = ctx; queued; queued = queued->next) {
         append(&batch, batch_of(queued));
+        queued->follows_relative = queued != batch.first;
         queued->arrived_us = time.now_us;
         queued->first_command = program.command_count;
         program.resp = queued->job.program.resp;
@@ -133,8 +147,15 @@ static void start_batch(struct kw_worker *worker, void *ctx) {
     struct kw_txn_options options = kw_txn_default_options(worker, batch.first->replicas);
     options.is_merged = true;
     options.waited_us = kw_txn_elapsed_us(worker, batch.newest_us);
+    struct kw_script *embedded = NULL;
+    if (program.needs_hops) {
+        if (hottest == SIZE_MAX) program.home_key = kw_script_strategy_batch_home(&batch);
+        options.copies_keys = true;
+        embedded = kw_script_strategy_embed(worker, &program);
+    }
     struct kw_txn_run *run = kw_txn_run_new(scheduler, kw_txn_new(&program, &options, &time), batch.first->replicas);
     run->batch = batch;
+    run->job.embedded = embedded;
     run->spares_home = true;
     run->has_hot_key = hottest != SIZE_MAX;
     kw_txn_queue_add(run);
@@ -159,7 +180,7 @@ static void submit_related(struct kw_txn_scheduler *scheduler, struct kw_queued_
         const struct kw_txn_program *program = &queued->job.program;
         if (!uses_shard(worker, program, program->keys[0]->slot, true)) continue;
         may_find_company |= kw_txn_load_is_busy(scheduler) && !kw_txn_load_is_large(program);
-        if (!program->writes) continue;
+        if (!kw_txn_program_may_write(program)) continue;
         kw_txn_queue_note_overlaps(scheduler, program);
         is_contended |= kw_txn_hottest_key(worker, program) != SIZE_MAX;
     }
@@ -261,6 +282,10 @@ bool kw_txn_batch_attracts(const struct kw_txn_run *run, const struct kw_txn_run
     /* A batch without a key on the home shard must not depend on that shard. */
     if (!run->has_unrelated && competes_with(run, other))
         return uses_shard(worker, kw_txn_program_of(other->txn), kw_txn_home_slot(run->txn), false);
+    /* The home of a script may have a key that is too large to copy. */
+    const uint16_t *owner = worker->routes.owner;
+    bool has_other_home = owner[kw_txn_home_slot(run->txn)] != owner[kw_txn_home_slot(other->txn)];
+    if (has_other_home && kw_txn_program_of(run->txn)->needs_hops) return false;
     bool may_lock_hot_key = run->access == KW_TXN_LOCKS && (run->has_hot_key || other->has_hot_key);
     return !may_lock_hot_key && run->shards.hash == other->shards.hash &&
            run->batch.keys + other->batch.keys <= MAX_UNRELATED_KEYS;
@@ -310,11 +335,11 @@ void kw_txn_batch_review(struct kw_txn_run *run) {
 
 /* ---- Replies */
 
-/* Sets the member's reply, which stays empty if the batch was canceled. Returns false if it is not known yet. */
+/* Sets the member's reply, which stays empty if it must run again. Returns false if it is not known yet. */
 static bool set_outcome(const struct kw_txn_run *run, struct kw_queued_txn *queued, const struct kw_str *batch_reply) {
     const struct kw_txn_program *program = &queued->job.program;
     queued->summary = *kw_txn_summary_of(run->txn);
-    if (queued->summary.canceled) {
+    if (queued->summary.canceled || kw_txn_has_skipped(run->txn, queued->first_command)) {
         if (!run->regroups) queued->max_batch_count = run->batch.count / SPLIT_PARTS;
         return true;
     }
@@ -327,11 +352,15 @@ static bool set_outcome(const struct kw_txn_run *run, struct kw_queued_txn *queu
     queued->timing = run->timing;
     if (queued->timing.lock_us > waited_us) queued->timing.lock_us = waited_us; /* the first member has waited longer */
     queued->was_merged = run->batch.count > 1;
+    if (queued->reply.len && program->needs_hops) kw_script_strategy_narrow_summary(run->txn, queued);
     return queued->reply.len > 0;
 }
 
 void kw_txn_batch_report(struct kw_txn_run *run, const struct kw_str *reply) {
     if (!reply && !kw_txn_is_committed(run->txn) && !kw_txn_summary_of(run->txn)->canceled) return;
+    /* This worker may have none of the clients, and embeds only a script that it has seen run. */
+    if (reply)
+        kw_script_strategy_learn(run->scheduler->worker, kw_txn_program_of(run->txn), kw_txn_summary_of(run->txn));
     for (struct kw_queued_txn **at = &run->batch.first, *queued; (queued = *at);) {
         if (!set_outcome(run, queued, reply)) {
             at = &queued->next;

@@ -11,6 +11,7 @@
 #include "proxy/request/active.h"
 #include "proxy/request/order.h"
 #include "proxy/txn/scheduler_internal.h"
+#include "proxy/txn/script_strategy.h"
 
 enum {
     MAX_READING_TXNS = 16, /* of one client; each one watches its keys on connections of its own */
@@ -37,6 +38,8 @@ void kw_txn_enqueue(struct kw_txn_job *job) {
         return;
     }
     KW_ASSERT(!job->watches); /* EXEC has waited for the earlier requests */
+    bool may_merge =
+        !is_alone && worker->server->may_lock && (!program->needs_hops || kw_script_strategy_try_merge(worker, job));
     struct kw_queued_txn *queued = kw_malloc(sizeof(*queued));
     *queued = (struct kw_queued_txn){
         .job = *job,
@@ -44,7 +47,7 @@ void kw_txn_enqueue(struct kw_txn_job *job) {
         .slots = kw_calloc(program->key_count + 1, sizeof(*queued->slots)),
         .slot_count = program->key_count,
         .replicas = req->replicas,
-        .may_merge = !is_alone && !program->needs_hops && worker->server->may_lock,
+        .may_merge = may_merge,
         .only_reads = !program->writes && (!program->script_writes || job->expects_reads),
         .follows_all = is_alone || job->may_publish,
         .max_batch_count = SIZE_MAX,

@@ -11,7 +11,6 @@
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/nodes/server_module.h"
 #include "lua/client_scripts/script.h"
-#include "lua/registry/scripts.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/contention.h"
 #include "proxy/core/pipeline.h"
@@ -25,6 +24,7 @@
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/handover.h"
 #include "proxy/txn/scheduler_internal.h"
+#include "proxy/txn/script_strategy.h"
 #include "proxy/upstream/lock_rejections.h"
 #include "proxy/upstream/upstream.h"
 #include "proxy/upstream/watch_set.h"
@@ -184,24 +184,6 @@ void kw_txn_run_free(struct kw_txn_run *run) {
     kw_free(run);
 }
 
-static struct kw_script_profile *profile_of(struct kw_txn_scheduler *scheduler, const struct kw_txn_source *source) {
-    return &kw_script_of_digest(scheduler->worker->scripts.cache, (struct kw_arg){source->sha1, KW_SHA1_HEX})->profile;
-}
-
-static void update_script_profiles(struct kw_txn_run *run) {
-    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-    const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
-    for (size_t i = 0; i < program->source_count; i++) {
-        const struct kw_txn_source *source = &program->sources[i];
-        if (summary->invalid_script && program->source_count == 1)
-            kw_scripts_unregister(run->scheduler->worker->server->scripts, source->text.data, source->text.len);
-        struct kw_script_profile *profile = profile_of(run->scheduler, source);
-        kw_script_reach_record(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
-                               kw_worker_now_us(run->scheduler->worker));
-        if (summary->ran && summary->distributed && !program->is_multi) kw_script_profile_record(profile, summary);
-    }
-}
-
 /* The fastest step shows how much of each further round trip was spent in the network. */
 static void record_slow(struct kw_worker *worker, const struct kw_request *client, const struct kw_txn_timing *timing,
                         uint64_t total_us) {
@@ -244,6 +226,7 @@ void kw_txn_finish_request(struct kw_worker *worker, const struct kw_txn_job *jo
     worker->stats.txns_distributed += summary->distributed;
     worker->stats.txn_errors += reply->len > 0 && reply->data[0] == '-';
     if (summary->attempts > 1) worker->stats.txn_retries += summary->attempts - 1;
+    kw_script_strategy_learn(worker, program, summary);
     record_writes(client->pipeline, program);
     kw_txn_affinity_record(worker->txn, program, summary, timing->elapsed_us);
     if (job->on_reply) {
@@ -263,7 +246,6 @@ void kw_txn_finish_request(struct kw_worker *worker, const struct kw_txn_job *jo
 static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     const struct kw_txn_job job = run->job;
     run->job.client = NULL;
-    update_script_profiles(run);
     /* Redis 7.0 tracks only a script's declared keys, and a step declares none. */
     if (!job.on_reply) job.client->tracking.tracked = kw_command_accepts_newer() && !run->used_watch_link;
     kw_txn_finish_request(run->scheduler->worker, &job, kw_txn_program_of(run->txn), kw_txn_summary_of(run->txn),
@@ -360,23 +342,12 @@ static void drive(struct kw_txn_run *run) {
  * not to lock the keys on its home shard.
  */
 static bool choose_home(struct kw_txn_scheduler *scheduler, struct kw_txn_job *job, struct kw_txn_options *options) {
-    enum { MAX_COPIED_KEYS = 16 };
     struct kw_txn_program *program = &job->program;
-    struct kw_script_profile *profile =
-        kw_txn_program_is_lone_script(program) ? profile_of(scheduler, program->sources) : NULL;
-    size_t hottest = job->watches ? SIZE_MAX : kw_txn_hottest_key(scheduler->worker, program);
-    /* A node tracks no reads of a copy. */
-    bool may_copy = profile && program->script_writes && !job->takes_token && !job->expects_reads &&
-                    !job->resumed_id.data && program->key_count <= MAX_COPIED_KEYS &&
-                    !(job->client->flags & KW_REQF_TRACKING);
-    options->copies_keys = may_copy && hottest != SIZE_MAX && kw_script_profile_tries_copies(profile);
-    if (options->copies_keys || (hottest != SIZE_MAX && !program->needs_hops)) {
-        program->home_key = hottest;
-    } else if (profile) {
-        if (profile->home_key < program->key_count) program->home_key = profile->home_key;
-        options->expects_home = kw_script_profile_expects_home(profile);
-    }
-    return options->copies_keys ? kw_script_profile_trusts_copies(profile) : !program->needs_hops && !job->watches;
+    if (kw_txn_program_is_lone_script(program)) return kw_script_strategy_choose(scheduler->worker, job, options);
+    if (program->needs_hops || job->watches) return false;
+    size_t hottest = kw_txn_hottest_key(scheduler->worker, program);
+    if (hottest != SIZE_MAX) program->home_key = hottest;
+    return true;
 }
 
 void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {

@@ -51,6 +51,7 @@ struct kw_queued_txn {
     struct kw_txn_timing timing;
     size_t max_batch_count; /* SIZE_MAX until a batch of it is split */
     bool keeps_apart;       /* for one pass, because it needs other unresponsive shards than its neighbors */
+    bool follows_relative;  /* an earlier request of its client is in the same batch */
     bool was_merged;        /* its batch had other members */
 };
 

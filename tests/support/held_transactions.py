@@ -107,6 +107,7 @@ class FaultTest(harness.ProxyTest):
         self.transfers = {
             "MULTI": multi(("DECRBY", self.a, 30), ("INCRBY", self.b, 30)),
             "script": [("EVAL", TRANSFER, 2, self.a, self.b)],
+            "script in hops": multi(("EVAL", TRANSFER, 2, self.a, self.b)),  # inside MULTI, it gets no copies
             "undeclared key": [("EVAL", UNDECLARED_TRANSFER, 1, self.a, self.b)],
         }
         self.c = self.client()

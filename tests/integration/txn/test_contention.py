@@ -467,8 +467,9 @@ class DistantReplica(FaultTest):
     def queue_transfers(self, proxy, count):
         """Each has its own client, and all use the same keys. Returns the clients, once the proxy has their scripts."""
         clients = [self.enterContext(proxy.client(timeout=60)) for _ in range(count)]
+        script = "redis.setresp(2) " + TRANSFER  # keeps the calls from sharing a commit
         for client in clients:
-            client.cmd("EVAL", TRANSFER, 2, self.cluster.key(HOME, "from"), self.cluster.key(PARTICIPANT, "to"))
+            client.cmd("EVAL", script, 2, self.cluster.key(HOME, "from"), self.cluster.key(PARTICIPANT, "to"))
         with proxy.client() as admin:
             wait_until(lambda: admin("CLIENT", "LIST").count(b"cmd=eval") >= count, what="the proxy to read all scripts")
         return clients

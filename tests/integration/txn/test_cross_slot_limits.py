@@ -150,7 +150,7 @@ class WithModule(LimitsTest):
         self.assertRejected([[("EVAL", reads + "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2])", *keys)]], "CROSSSLOT", "maxmemory")
         self.assertEqual(node.info("stats")["evicted_keys"], evicted)
         # This one is also tried without locks, and that large reply may evict keys. It must not commit.
-        self.assertError(self.c("EVAL", reads + "redis.call('INCR', KEYS[2])", *keys), "CROSSSLOT")
+        self.assertError(self.c("EVAL", reads + "redis.call('SETRANGE', KEYS[2], 0, 6)", *keys), "CROSSSLOT")
         self.assertEqual(self.c("GET", "b"), b"5")
 
     def test_a_node_records_a_bounded_amount_of_replies(self):

@@ -268,8 +268,9 @@ redis.register_function('raises', function() error('x') end)"""
                     return True
                 raise
 
-        loop = "redis.call('GET', KEYS[1]) redis.call('GET', KEYS[%d]) for _ = 1, 2e9 do end redis.call('DEL', unpack(KEYS))"
-        for command, script, busy_key in (("EVAL_RO", loop % 2, "b"), ("EVAL", loop % 1, "a"), ("EVAL", loop % 2, "b")):
+        # A command with two keys does not run on a copy, so the loop runs on their shard.
+        loop = "redis.call('GET', KEYS[1]) redis.call('EXISTS', KEYS[{0}], KEYS[{0}]) for _ = 1, 2e9 do end redis.call('DEL', unpack(KEYS))".format
+        for command, script, busy_key in (("EVAL_RO", loop(2), "b"), ("EVAL", loop(1), "a"), ("EVAL", loop(2), "b")):
             with self.node_of(busy_key).client() as direct:
                 self.c.cmd(command, script, 2, "a", "b")
                 wait_until(lambda: direct("PING") != b"PONG", 10, "the node to be busy")

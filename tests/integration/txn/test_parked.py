@@ -178,7 +178,7 @@ class AutomaticRetry(ParkedTest):
         nodes = [primary, *wait_until(lambda: self.cluster.replicas_of(primary), what="the replica")]
         hang_log = pathlib.Path(primary.dir, "keyway-%s.hangs" % primary.id)
         before = hang_log.read_bytes()
-        reply = self.send([("EVAL", self.script, 2, *keys, name)])
+        reply = self.send(multi(("EVAL", self.script, 2, *keys, name)))  # without MULTI, it would run at home, on a copy
         if first_hangs:
             wait_until(lambda: hang_log.read_bytes() != before, 30, "the watchdog to notice")
         for node in nodes:

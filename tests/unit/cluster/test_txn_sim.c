@@ -6,7 +6,8 @@
  * violation.
  *
  * In some worlds, batches are merged, and are canceled at any moment. Their members then merge again, or run alone. In
- * others, scripts run on copies of their keys.
+ * others, scripts run on copies of their keys, alone or merged. A node skips merged scripts after one that hops or
+ * seems slow.
  *
  * In some worlds, keys expire. No key may do so in the middle of a transaction, or lose its expiry time. A step that is
  * repeated after a failover can then have another result, and the client must get the one that lasts.
@@ -47,7 +48,7 @@
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
-enum { MAX_STEP_BYTES = 2048 }; /* only the journal of a script that hops forever makes a step larger */
+enum { MAX_STEP_BYTES = 3072 }; /* only the journal of a script that hops forever makes a step larger */
 enum { MAX_LOOP_STEP_BYTES = 8192, MIN_HOP_LIMIT = 5 };
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
 enum { TIMEOUT_US = 2000 * MS };
@@ -145,7 +146,7 @@ static struct world {
     bool restarts;     /* a failed primary returns with its file, instead of being replaced */
     bool retries_once; /* the shards have had their replicas for long enough */
     kw_hang_log hangs[SHARDS];
-    bool has_volatile_keys;
+    bool has_volatile_keys, has_evictable_locks;
     unsigned processes;
     bool durable, hops_forever, fails_over, copies_keys;
     struct {
@@ -161,7 +162,7 @@ static struct world {
 static struct {
     unsigned steps, recoveries, deadlocks, retries, automatic_retries, aborts;
     unsigned early_replies, cancellations, orphaned_members; /* of merged batches */
-    unsigned finished_on_copies, left_copies;
+    unsigned finished_on_copies, left_copies, merged_scripts, skipped_scripts;
 } totals;
 /* Protocol rules that the test breaks while delivering calls. */
 static enum sabotage {
@@ -327,6 +328,7 @@ static bool server_is_blocked(kw_text key, bool has_started) {
 static bool server_is_stable(int slot KW_UNUSED) { return false; }
 static bool server_unblock(kw_text key KW_UNUSED, bool as_destination KW_UNUSED) { return true; }
 static kw_text server_check_memory(kw_arena *arena KW_UNUSED, int slot KW_UNUSED) { return KW_TEXT(""); }
+static bool server_has_evictable_locks(void) { return world.has_evictable_locks; }
 static const char *server_obstacle(bool reserved KW_UNUSED) { return NULL; }
 static void server_reserve(int slot KW_UNUSED, uint64_t since_ms KW_UNUSED, uint64_t ttl_ms KW_UNUSED) {}
 static bool server_is_reserved(int slot KW_UNUSED, uint64_t since_ms KW_UNUSED) { return false; }
@@ -364,6 +366,7 @@ static int lua_run_in_module(lua_State *state) {
                               .set_expiry = server_set_expiry,
                               .unblock = server_unblock,
                               .check_memory = server_check_memory,
+                              .has_evictable_locks = server_has_evictable_locks,
                               .obstacle = server_obstacle,
                               .reserve = server_reserve,
                               .is_reserved = server_is_reserved,
@@ -535,7 +538,7 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
     options.expects_home = client->workload == HOME_READ || random_below(3) == 0;
     program.home_key = program.needs_hops && program.key_count == 2 && random_below(4) == 0;
     options.copies_keys = world.copies_keys && !program.is_multi;
-    options.expects_home &= !options.copies_keys;
+    options.expects_home &= !options.is_merged;
     if (options.copies_keys || options.is_merged) program.home_key = random_below((unsigned)program.key_count);
     client->start_us = UINT64_MAX;
     if (!client->sent_us) client->sent_us = world.now_us;
@@ -603,10 +606,17 @@ static void report_to_members(const struct run *run, const struct kw_str *batch_
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
         if (!is_member(client, run) || !(batch_reply || kw_txn_is_committed(run->txn))) continue;
         struct kw_str results = {0};
-        kw_str_resp_array(&results, client->command_count);
+        if (kw_txn_has_skipped(run->txn, client->first_command)) {
+            client->run_number = 0;
+            client->start_us = after(2 * MS);
+            totals.skipped_scripts++;
+            continue;
+        }
+        if (client->is_multi) kw_str_resp_array(&results, client->command_count);
         bool ran = kw_txn_append_results(run->txn, client->first_command, client->command_count, &results);
         if (ran || batch_reply) set_reply(client, run, ran ? &results : batch_reply);
         if (!ran && batch_reply && batch_reply->data[0] != '-') world.violation = "a client got the replies of others";
+        totals.merged_scripts += ran && !client->is_multi && client->first_command > 0;
         totals.early_replies += ran && !kw_txn_summary_of(run->txn)->ran;
         kw_str_deinit(&results);
     }
@@ -956,9 +966,11 @@ static void create_world(unsigned seed) {
         world.clients[i] =
             (struct client){UNDECLARED, keys[2 + i % 3], keys[2 + (i + 1) % 3], .start_us = after(2 * MS)};
     }
-    world.copies_keys = seed % 7 == 5;
+    bool merges_scripts = seed % 7 == 6;
+    world.copies_keys = merges_scripts || seed % 7 == 5;
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
-        if (world.copies_keys && random_below(2)) client->workload = DECLARED;
+        if (world.copies_keys && random_below(merges_scripts ? 6 : 2)) client->workload = DECLARED;
+        client->may_merge = merges_scripts && client->workload == DECLARED;
         if (seed % 7 != 3 || random_below(4) == 0) continue;
         client->workload = random_below(4) ? BATCH : READ;
         client->is_multi = client->may_merge = true;
@@ -974,7 +986,8 @@ static void create_world(unsigned seed) {
     if (world.killer.exists) world.clients[0].workload %= READ;
     for (size_t i = 0; i < TRANSACTIONS && !world.fails_over; i++) world.clients[i].start_us = after(5 * MS);
     for (unsigned shard = 0; shard < SHARDS; shard++) world.nodes[shard].process = ++world.processes;
-    call_model("reset", "");
+    world.has_evictable_locks = seed % 19 % 3 == 0;
+    call_model("reset", "u", (unsigned)world.has_evictable_locks);
     world.has_volatile_keys = seed % 17 % 2 == 1;
     for (size_t i = 0; i < KEYS && world.has_volatile_keys; i++) add_volatile_key(keys[i]);
     if (world.has_volatile_keys && world.copies_keys) add_volatile_key(stream);
@@ -1036,7 +1049,10 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     print_message("Members: %u early replies, %u canceled, %u orphaned. Scripts with copies: %u finished, %u hopped\n",
                   totals.early_replies, totals.cancellations, totals.orphaned_members, totals.finished_on_copies,
                   totals.left_copies);
+    print_message("Merged scripts: %u ran after another, %u were skipped\n", totals.merged_scripts,
+                  totals.skipped_scripts);
     if (seed_count < SEEDS) return;
+    assert_true(totals.merged_scripts > 0 && totals.skipped_scripts > 0);
     assert_true(totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0);
     assert_true(totals.early_replies > 0 && totals.cancellations > 0 && totals.orphaned_members > 0);
     assert_true(totals.automatic_retries > 0);
@@ -1102,6 +1118,14 @@ static void test_every_rule_is_needed(void **state) {
          NONE},
         {"a stopped script runs its deferred writes",
          "if name == 'RPUSH' and request[3]:find('stops') then return 1 end", NONE},
+        {"a script that hops passes on the writes of those before it",
+         "if step == 'hop' and name == 'START' then for i, field in ipairs(request) do "
+         "request[i] = field:gsub('\\255\\255\\255\\255', 'none') end end",
+         NONE},
+        {"an owed write runs only once",
+         "if step == 'hop' and name == 'START' then for i, field in ipairs(request) do "
+         "request[i] = field:gsub('\\254\\255\\255\\255', 'none') end end",
+         NONE},
         {"a batch is canceled only if it cannot have run", "", CANCELED_LATE},
         {"the members of a canceled batch keep their deadlines", "", TIMEOUT_RESTARTED},
         {"the home slot is released first", "", HOME_RELEASED_LAST},
