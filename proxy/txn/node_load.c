@@ -17,7 +17,7 @@
 
 /* The unit of load is the work of locking one key. */
 enum { BASE_LOAD = 4, LARGE_LOAD = 40, LOAD_PER_SHARD = 1000, COMMANDS_PER_LOAD = 8, BYTES_PER_LOAD = 2048 };
-enum { BUSY_LOAD = 16, WATCH_LINKS_PER_SHARD = 24 };
+enum { BUSY_LOAD = 16, WATCH_LINKS_PER_SHARD = 16 };
 enum { OVERLOAD_US = 500 * 1000, MAX_THROTTLE = 950, RECOVERY_PER_TICK = 3 };
 
 static atomic_size_t total_load[KW_LOAD_CLASSES]; /* the sums of the schedulers' `load` */
