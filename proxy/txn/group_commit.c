@@ -293,6 +293,7 @@ bool kw_txn_batch_attracts(const struct kw_txn_run *run, const struct kw_txn_run
 
 void kw_txn_batch_absorb(struct kw_txn_run *run, struct kw_txn_run *other) {
     run->has_unrelated = run->has_unrelated || !competes_with(run, other);
+    run->joins_clients |= run->has_unrelated && run->batch.first->client_id != other->batch.first->client_id;
     run->shards.bits |= other->shards.bits;
     if (run->shards.hash != other->shards.hash) run->shards.hash = 0; /* no unrelated batch matches all members now */
     for (struct kw_queued_txn *queued = other->batch.first; queued; queued = queued->next)

@@ -21,8 +21,6 @@
 enum {
     CONFLICTS_PER_TURN = 8,
     SKIPS_PER_MEMBER = 8, /* the waiters that a batch may pass over for each one that it absorbs */
-    GATHER_FRACTION = 8,  /* of the duration of a commit */
-    MAX_COMMIT_US = 160 * 1000,
 };
 
 enum use { LOCKED, AT_HOME, AT_HOME_OF_BATCH, USE_COUNT };
@@ -35,6 +33,7 @@ struct kw_txn_line {
     TAILQ_HEAD(, kw_txn_run) waiters;
     TAILQ_ENTRY(kw_txn_line) entry;
     struct kw_txn_lines *list; /* the scheduler's list that has it; NULL if it is empty or waits for its holders */
+    uint64_t ripe_us, due_us;  /* while it gathers: when it can start along with another line, and when it must */
 };
 
 struct claim {
@@ -223,28 +222,33 @@ static bool has_room(const struct kw_txn_run *run) {
     return run->access == KW_TXN_ONE_STEP || kw_txn_load_has_room(run->scheduler, kw_txn_load_class(run));
 }
 
-/*
- * Unrelated batches have no key to queue up on, and rarely arrive in the same loop iteration. A busy worker therefore
- * collects them for a fraction of the time that a commit takes, like the commit delay of a database.
- */
 static void await_company(struct kw_txn_run *run) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
-    bool may_gain = run->batch.first && run->access == KW_TXN_LOCKS && !run->has_hot_key && !run->is_large;
-    if (!may_gain || run != TAILQ_FIRST(&run->line->waiters) || !kw_txn_load_is_busy(scheduler)) return;
-    if (TAILQ_EMPTY(&scheduler->gathering_lines))
-        scheduler->gathered_us = kw_worker_now_us(scheduler->worker) + scheduler->commit_us / GATHER_FRACTION;
-    set_list(run->line, &scheduler->gathering_lines);
+    struct kw_txn_line *line = run->line;
+    if (run != TAILQ_FIRST(&line->waiters)) return;
+    uint64_t now_us = kw_worker_now_us(scheduler->worker), delay_us = kw_txn_commit_delay_us(run);
+    if (!delay_us) return;
+    line->ripe_us = now_us + delay_us / 2;
+    line->due_us = now_us + delay_us;
+    scheduler->gathered_us = MIN(scheduler->gathered_us, line->due_us);
+    set_list(line, &scheduler->gathering_lines);
 }
 
+/* Batches that start together share their waits for replicas. */
 uint64_t kw_txn_queue_end_gathering(struct kw_txn_scheduler *scheduler) {
-    if (kw_worker_now_us(scheduler->worker) >= scheduler->gathered_us) make_due(scheduler, &scheduler->gathering_lines);
-    return TAILQ_EMPTY(&scheduler->gathering_lines) ? UINT64_MAX : scheduler->gathered_us;
-}
-
-void kw_txn_queue_time_commit(const struct kw_txn_run *run) {
-    if (run->access != KW_TXN_LOCKS || run->is_large || kw_txn_program_of(run->txn)->needs_hops) return;
-    uint64_t sample_us = MIN(run->timing.elapsed_us, (uint64_t)MAX_COMMIT_US);
-    run->scheduler->commit_us = (7 * run->scheduler->commit_us + sample_us) / 8;
+    uint64_t now_us = kw_worker_now_us(scheduler->worker);
+    if (now_us < scheduler->gathered_us) return scheduler->gathered_us;
+    scheduler->gathered_us = UINT64_MAX;
+    for (struct kw_txn_line *line = TAILQ_FIRST(&scheduler->gathering_lines), *next; line; line = next) {
+        next = TAILQ_NEXT(line, entry);
+        if (now_us >= line->ripe_us) {
+            set_list(line, &scheduler->due_lines);
+            scheduler->queue_due = true;
+        } else {
+            scheduler->gathered_us = MIN(scheduler->gathered_us, line->due_us);
+        }
+    }
+    return scheduler->gathered_us;
 }
 
 static void take_turn(struct kw_txn_run *run) {

@@ -128,7 +128,7 @@ static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struc
     struct kw_link *watching = transfer->call->watch ? kw_watch_set_link(run->read_watches, node) : NULL;
     if (watching) return watching;
     int resp = kw_txn_program_of(run->txn)->resp;
-    if (replicates) return kw_txn_replication_link(run->scheduler, node, resp);
+    if (replicates) return kw_txn_replication_link(run, node, resp);
     return kw_link_pick(node, resp == 3 ? KW_LINK_SHARED3 : KW_LINK_SHARED, 0);
 }
 
@@ -185,7 +185,12 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
     }
     struct kw_txn_time time = kw_txn_now(run->scheduler->worker);
     if (transfer->state == KW_TRANSFER_VALIDATING) outcome = transfer->unchanged ? KW_TXN_UNCHANGED : KW_TXN_CHANGED;
+    bool is_replicated = outcome == KW_TXN_REPLIED && transfer->call->replicate && transfer->call->runs_commands;
+    unsigned slot = transfer->call->slot;
     kw_txn_on_outcome(run->txn, transfer->call, outcome, reply, &time);
+    /* A step that was turned away has no writes to wait for. */
+    if (is_replicated && kw_txn_is_committed(run->txn) && !kw_txn_summary_of(run->txn)->blocked_us)
+        kw_txn_commit_delay_record_step(run, slot, transfer->sent_us);
     if (kw_txn_summary_of(run->txn)->stale_topology) kw_server_refresh_topology(run->scheduler->worker->server);
     kw_txn_run_wake(run);
     kw_free(transfer->reply);

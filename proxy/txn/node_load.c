@@ -102,6 +102,7 @@ bool kw_txn_load_has_room(const struct kw_txn_scheduler *scheduler, unsigned loa
 }
 
 bool kw_txn_load_is_busy(const struct kw_txn_scheduler *scheduler) {
+    if (kw_worker_now_us(scheduler->worker) < scheduler->busy_until_us) return true;
     size_t load = 0;
     for (unsigned load_class = 0; load_class < KW_LOAD_CLASSES; load_class++) {
         if (!(load_class & KW_LOAD_LARGE)) load += scheduler->load[load_class];

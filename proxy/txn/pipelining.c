@@ -44,6 +44,7 @@ void kw_txn_enqueue(struct kw_txn_job *job) {
     *queued = (struct kw_queued_txn){
         .job = *job,
         .worker = worker,
+        .client_id = req->pipeline->id,
         .slots = kw_calloc(program->key_count + 1, sizeof(*queued->slots)),
         .slot_count = program->key_count,
         .replicas = req->replicas,

@@ -234,8 +234,12 @@ static int send_round(struct kw_txn_replication *replication) {
     return err;
 }
 
-struct kw_link *kw_txn_replication_link(struct kw_txn_scheduler *scheduler, struct kw_node *node, int resp) {
+struct kw_link *kw_txn_replication_link(const struct kw_txn_run *run, struct kw_node *node, int resp) {
+    struct kw_txn_scheduler *scheduler = run->scheduler;
     enum kw_link_kind kind = resp == 3 ? KW_LINK_TXN3 : KW_LINK_TXN;
+    /* A round costs a node more than a step, so saturated nodes are faster if the steps share the rounds of one link.
+     */
+    if (kw_txn_commit_delay_is_saturated(run)) return kw_link_pick(node, kind, 0);
     const struct kw_txn_replication *oldest = NULL;
     struct kw_link *unblocked = NULL;
     bool is_connecting = false;

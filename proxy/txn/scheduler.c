@@ -320,7 +320,7 @@ static void drive(struct kw_txn_run *run) {
     run->timing.locking_since_us = kw_txn_is_locking(run->txn) ? time.now_us : 0;
     struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
     run->timing.elapsed_us = time.now_us - run->start_us;
-    if (reply && summary->ran) kw_txn_queue_time_commit(run);
+    if (reply && summary->ran) kw_txn_commit_delay_record(run);
     if (run->batch.first) kw_txn_batch_report(run, reply);
     if (reply && summary->may_restart) try_watch_renewal(run);
     if (reply && run->job.client) deliver_reply(run, reply);

@@ -32,7 +32,8 @@ struct kw_txn_shape {
 struct kw_queued_txn {
     struct kw_txn_job job;
     struct kw_worker *worker; /* the client's */
-    uint16_t *slots;          /* owned; those of its keys */
+    uint64_t client_id;
+    uint16_t *slots; /* owned; those of its keys */
     size_t slot_count;
     unsigned replicas; /* the durability that its key families require */
     bool may_merge;    /* it can share a batch with others */
@@ -114,6 +115,7 @@ struct kw_txn_run {
     unsigned conflicts, refusals; /* those of its summary that have been reviewed */
     bool has_hot_key;             /* its home key is contended */
     bool has_unrelated;           /* it has absorbed a batch that would not have waited for it */
+    bool joins_clients;           /* and that batch was another client's */
     bool regroups;                /* it was canceled through no fault of a member */
 };
 
@@ -162,16 +164,23 @@ struct kw_txn_scheduler {
     struct kw_table lines;                              /* owned; by their hashes */
     struct kw_txn_lines due_lines;                      /* their first run must be examined */
     struct kw_txn_lines crowded_lines[KW_LOAD_CLASSES]; /* it waits for room in this class */
-    struct kw_txn_lines gathering_lines;                /* it waits for more members until `gathered_us` */
-    uint64_t gathered_us;
-    uint64_t commit_us; /* the moving average of a small transaction's duration */
-    bool queue_due;     /* a queued run may be able to start */
+    struct kw_txn_lines gathering_lines;                /* it waits for more members */
+    uint64_t gathered_us;                               /* when the first of those is due */
+    bool queue_due;                                     /* a queued run may be able to start */
 
     /* node_load.c */
     size_t load[KW_LOAD_CLASSES]; /* of the runs whose turn it is */
     size_t throttle;              /* lowers the limit on the load per shard */
     uint64_t unresponsive_shards; /* at the last tick, or since then */
     uint64_t stalled_shards;      /* those of them that have stalled a run for KW_TXN_STALL_US */
+
+    /* commit_delay.c */
+    struct kw_txn_pace {
+        uint64_t shards_hash;
+        uint64_t usual_us, idle_us; /* of a small transaction on these shards: recently, and at best */
+    } paces[1024];
+    uint64_t fastest_step_us[64]; /* by shard, including the wait for its replicas; 0: unknown */
+    uint64_t busy_until_us;       /* the clients of a batch that has just finished are expected back until then */
 
     /* handover.c */
     STAILQ_HEAD(, kw_txn_transfer) held; /* oldest first */
@@ -210,7 +219,7 @@ void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_co
 /* Returns true if a step on this primary may have to wait for a replica. */
 bool kw_txn_may_have_members(const struct kw_node *node);
 /* Returns the link on which other steps' WAIT delays a new step the least, or NULL if the node is unreachable. */
-struct kw_link *kw_txn_replication_link(struct kw_txn_scheduler *scheduler, struct kw_node *node, int resp);
+struct kw_link *kw_txn_replication_link(const struct kw_txn_run *run, struct kw_node *node, int resp);
 /* Completes a step that was just queued on the link once those replicas have its writes, or as lost if in doubt. */
 void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *link);
 /* Sends one WAIT per link, after all the steps that need it. */
@@ -237,13 +246,23 @@ void kw_txn_load_check_shards(const struct kw_txn_run *run);
 bool kw_txn_load_is_large(const struct kw_txn_program *program);
 unsigned kw_txn_load_class(const struct kw_txn_run *run);
 bool kw_txn_load_has_room(const struct kw_txn_scheduler *scheduler, unsigned load_class);
-/* Returns true if several small transactions are running, so that more are likely to arrive soon. */
+/* Returns true if several small transactions are running or have just finished, so that more are likely to arrive soon.
+ */
 bool kw_txn_load_is_busy(const struct kw_txn_scheduler *scheduler);
 /* Counts the run against the limit of its class. Removing it twice is harmless. */
 void kw_txn_load_add(struct kw_txn_run *run);
 void kw_txn_load_remove(struct kw_txn_run *run);
 /* Updates the unresponsive shards, the runs' classes and the throttle. */
 void kw_txn_load_tick(struct kw_txn_scheduler *scheduler);
+
+/* commit_delay.c: records the duration of a run that has just succeeded. */
+void kw_txn_commit_delay_record(const struct kw_txn_run *run);
+/* Likewise for a step that has written to the slot's shard, and has been replicated. */
+void kw_txn_commit_delay_record_step(const struct kw_txn_run *run, unsigned slot, uint64_t sent_us);
+/* Returns true if the commits on the run's shards spend most of their time in queues. */
+bool kw_txn_commit_delay_is_saturated(const struct kw_txn_run *run);
+/* Returns how long a new run should wait for unrelated members. */
+uint64_t kw_txn_commit_delay_us(const struct kw_txn_run *run);
 
 /* reply_size.c: sizes are in bytes. Thread-safe. */
 struct kw_txn_shape kw_txn_reply_size_shape(const struct kw_txn_program *program);
@@ -262,8 +281,6 @@ void kw_txn_queue_add(struct kw_txn_run *run);
 void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler);
 /* Lets the batches start that have waited long enough for members. Returns when to call it again, or UINT64_MAX. */
 uint64_t kw_txn_queue_end_gathering(struct kw_txn_scheduler *scheduler);
-/* Records the duration of a run that has just succeeded, which determines that wait. */
-void kw_txn_queue_time_commit(const struct kw_txn_run *run);
 /* Lets later runs use the run's keys, or only those that it does not lock. */
 void kw_txn_queue_leave(struct kw_txn_run *run);
 void kw_txn_queue_leave_home(struct kw_txn_run *run);

@@ -388,11 +388,12 @@ class Batches(ContentionTest):
         self.assertLess(accepted() - before, 100)
 
     def test_steps_do_not_queue_behind_a_wait(self):
+        self.coordinator_client()  # a new proxy does not consider the nodes saturated
         self.freeze(self.home)
         replies = []
 
         def wait_side_by_side():
-            replies.append(send(self.client(), self.pair(HOME, PARTICIPANT)))
+            replies.append(send(self.coordinator_client(), self.pair(HOME, PARTICIPANT)))
             return blocked_clients(self.home) >= 3
 
         wait_until(wait_side_by_side, what="steps on three connections")
