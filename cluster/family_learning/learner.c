@@ -417,7 +417,7 @@ static void print_row(const struct kw_prefix_row *row, int resp, struct kw_str *
     kw_str_resp_map(out, resp, 10);
     kw_str_resp_named_text(out, "keys", row->keys);
     kw_str_resp_text(out, "example");
-    size_t examples = row->operations ? 2 : 0;
+    size_t examples = row->example.key_count < 2 ? row->example.key_count : 2;
     kw_str_resp_array(out, examples);
     for (size_t i = 0; i < examples; i++) kw_str_resp_bulk(out, row->example.names[i], row->example.name_lens[i]);
     kw_str_resp_named_int(out, "per_second", (long long)((row->recent * 1000 + RATE_MS - 1) / RATE_MS));

@@ -11,6 +11,14 @@
 
 enum { KW_SAMPLE_KEYS = 16, KW_SAMPLE_NAME_MAX = 160, KW_SAMPLE_PREFIX_MAX = 64 };
 
+/* The traits of an operation that decide which remedy can work. */
+enum {
+    KW_SAMPLE_SPANS_SHARDS = 1 << 0,
+    KW_SAMPLE_COMPUTES_KEYS = 1 << 1, /* a script has used a key that it had not declared */
+    KW_SAMPLE_DECLARES_NO_KEY = 1 << 2,
+    KW_SAMPLE_HAS_ARGUMENTS = 1 << 3, /* a script's KEYS have other arguments too, which the sample omits */
+};
+
 /* One operation. It has no pointers and no padding, and is sent as it is. */
 struct kw_sample {
     uint32_t weight;    /* how many operations it stands for */
@@ -19,7 +27,7 @@ struct kw_sample {
     uint16_t key_count; /* at most KW_SAMPLE_KEYS */
     uint8_t common;     /* bytes that all names begin with */
     uint8_t shortest;   /* length of the shortest name */
-    uint8_t name_lens[3], unused[3];
+    uint8_t name_lens[3], traits, unused[2];
     char names[3]
               [KW_SAMPLE_NAME_MAX];  /* truncated: the first key, the one that differs from it earliest, and the last */
     uint32_t hashes[KW_SAMPLE_KEYS]; /* of the names */

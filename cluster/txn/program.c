@@ -20,6 +20,7 @@ void kw_txn_program_deinit(struct kw_txn_program *program) {
     kw_table_deinit(&program->key_index);
     kw_str_deinit(&program->frames);
     kw_str_deinit(&program->prefetch_prefix);
+    kw_args_deinit(&program->used_keys);
     kw_free(program->commands);
     kw_free(program->keys);
     kw_free(program->sources);
@@ -49,6 +50,11 @@ struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, struct
     program->keys = grow(program->keys, program->key_count, sizeof(struct kw_txn_key *));
     program->keys[program->key_count++] = key;
     return key;
+}
+
+void kw_txn_program_note_use(struct kw_txn_program *program, struct kw_arg name) {
+    if (program->used_keys.argc == KW_TXN_USED_KEYS_MAX || name.len == 0) return;
+    if (!kw_args_contain(&program->used_keys, name)) kw_args_add(&program->used_keys, &name, 1);
 }
 
 static struct kw_txn_command *begin_command(struct kw_txn_program *program, enum kw_txn_kind kind) {

@@ -45,6 +45,8 @@ struct kw_txn_script {
     char sha1[KW_SHA1_HEX + 1];
 };
 
+enum { KW_TXN_USED_KEYS_MAX = 16 };
+
 /* An empty program is all zeros. */
 struct kw_txn_program {
     struct kw_str frames;            /* owned; each command as a RESP array, or its predetermined reply */
@@ -60,6 +62,8 @@ struct kw_txn_program {
     size_t home_key;                     /* index of the key whose shard should run the first hop */
     /* Owned. Unless it is empty, loops prefetch no undeclared keys without this prefix. A record does not have it. */
     struct kw_str prefetch_prefix;
+    /* Owned. With `has_undeclared`, the first distinct keys that its hops have used. They are only for sampling. */
+    struct kw_args used_keys;
     int resp;
     bool is_multi;       /* the reply is an array of the commands' replies */
     bool needs_hops;     /* false for a batch, whose commands are built in and each use one slot */
@@ -104,6 +108,9 @@ struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program,
 
 /* Returns the key's index in `keys`, or SIZE_MAX. */
 size_t kw_txn_program_index_of(const struct kw_txn_program *program, struct kw_arg name);
+
+/* Adds a copy of the name to `used_keys`, unless that has it or is full. */
+void kw_txn_program_note_use(struct kw_txn_program *program, struct kw_arg name);
 
 /* Appends copies of the commands of `other`. Both programs must be batches, or have only scripts. */
 void kw_txn_program_append(struct kw_txn_program *program, const struct kw_txn_program *other);

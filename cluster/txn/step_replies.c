@@ -172,6 +172,14 @@ static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
     }
 }
 
+/* The list is empty, or has the common prefix of the keys that the hop has used, and then the first of those keys. */
+static void take_used_keys(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    size_t count = kw_resp_take_array(reader);
+    if (count > 0) kw_txn_cover_key(txn, kw_resp_take_string(reader));
+    for (size_t i = 1; i < count && !reader->failed; i++)
+        kw_txn_program_note_use(&txn->program, kw_resp_take_string(reader));
+}
+
 /* Reads the fields of reply_with_result() in module/txn/hops.c. */
 static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
     enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4, COPIES = 8 };
@@ -192,7 +200,7 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
     }
     take_slot_list(txn, reader, true);
     take_slot_list(txn, reader, false);
-    if (kw_resp_take_array(reader) > 0) kw_txn_cover_key(txn, kw_resp_take_string(reader));
+    take_used_keys(txn, reader);
     struct kw_arg segment = kw_resp_take_string(reader);
     if (segment.len > 0) {
         kw_str_resp_bulk(&txn->hops.segments, segment.data, segment.len);

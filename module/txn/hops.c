@@ -176,6 +176,17 @@ static kw_text common_prefix(const kw_hop *h) {
     return prefix;
 }
 
+/* Returns the common prefix, and then the first keys that the hop has used, from which the proxy takes a sample. */
+static kw_list describe_used_keys(const kw_hop *h) {
+    enum { MAX_NAMES = 16 }; /* at least KW_TXN_USED_KEYS_MAX */
+    kw_buffer names = {.arena = &h->step->arena};
+    kw_buffer_push(&names, common_prefix(h));
+    for (const kw_key *key = h->used; key && kw_buffer_list(&names).count <= MAX_NAMES; key = key->next_used) {
+        if (key->name.length <= MAX_PREFIX_BYTES) kw_buffer_push(&names, key->name);
+    }
+    return kw_buffer_list(&names);
+}
+
 /* A script that has finished with copies of its other keys needs no further hop, and no lock on this shard. */
 static bool ends_as_batch(const kw_hop *h) {
     return h->step->flags.copies && !h->is_suspended && (h->has_written || h->deferred.length > 0);
@@ -198,7 +209,7 @@ static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
     kw_buffer_text(reply, kw_buffer_contents(&h->replies));
     kw_buffer_bulk(reply, locked);
     kw_buffer_bulk(reply, released);
-    kw_buffer_strings(reply, has_prefix ? LIST(common_prefix(h)) : (kw_list){0});
+    kw_buffer_strings(reply, has_prefix ? describe_used_keys(h) : (kw_list){0});
     kw_buffer_bulk(reply, h->is_suspended ? kw_buffer_contents(&h->journal.log) : TEXT(""));
     if (flags & KW_RESULT_SKIPS) kw_buffer_header(reply, ':', (long long)started);
     if (flags & KW_RESULT_USED_COPY) kw_buffer_strings(reply, h->used ? (kw_list){0} : LIST(h->first_copy));

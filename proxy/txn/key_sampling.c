@@ -8,7 +8,8 @@
 #include "base/clock.h"
 #include "cluster/family_learning/learner.h"
 #include "cluster/keyspace/numbered_databases.h"
-#include "cluster/txn/program.h"
+#include "cluster/slot.h"
+#include "cluster/txn/coordinator.h"
 #include "proxy/core/leader_client.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -41,48 +42,108 @@ void kw_advice_free(struct kw_advice *advice) {
 
 /* ---- Sampling */
 
-/* The keys of one operation, under the application's names. Only `count` needs a first value. */
-struct names {
+enum { NAME_MAX_BYTES = 256 };
+
+/* The keys of one operation, under their stored names. */
+struct selection {
+    struct kw_arg names[KW_SAMPLE_KEYS];
     size_t count;
-    struct kw_arg list[KW_SAMPLE_KEYS];
-    char buffers[KW_SAMPLE_KEYS][256];
+    unsigned slot;       /* of the first name */
+    struct kw_arg other; /* the first key in another slot, for which `names` keeps room; or NULL data */
+    uint8_t traits;
 };
 
-static void add_name(struct names *names, struct kw_arg stored) {
-    if (names->count == KW_SAMPLE_KEYS || !stored.data || stored.len == 0)
-        return; /* libraries pass "" for unused keys */
-    if (kw_namespace_is_internal(stored.data, stored.len)) return;
-    if (stored.len > sizeof(*names->buffers)) stored.len = sizeof(*names->buffers);
-    names->list[names->count] =
-        kw_families_restore_any(kw_namespace_families(), stored.data, stored.len, names->buffers[names->count]);
-    names->count++;
+static void select_key(struct selection *selection, struct kw_arg stored, unsigned slot) {
+    if (selection->count == 0) selection->slot = slot;
+    if (slot != selection->slot && !selection->other.data)
+        selection->other = stored;
+    else if (selection->count < KW_SAMPLE_KEYS - 1)
+        selection->names[selection->count++] = stored;
 }
 
-/* Returns true if the keys belong to a queue that the leader may learn. */
-static bool add_sample(struct kw_server *server, struct kw_sample sample, const struct names *names) {
-    if (names->count < 2 || kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return false;
-    kw_sample_set_keys(&sample, names->list, names->count);
+/* Returns the start of the application's name for a key, which may be in `buffer`. */
+static struct kw_arg restore_name(struct kw_arg stored, char buffer[NAME_MAX_BYTES]) {
+    size_t len = stored.len < NAME_MAX_BYTES ? stored.len : NAME_MAX_BYTES;
+    return kw_families_restore_any(kw_namespace_families(), stored.data, len, buffer);
+}
+
+static bool is_number(struct kw_arg text) {
+    for (size_t i = 0; i < text.len; i++) {
+        if (!strchr("0123456789.-", text.data[i])) return false;
+    }
+    return true;
+}
+
+/* Returns true if a key that the program has used starts with the first segment of this name. */
+static bool resembles_used_key(const struct kw_txn_program *program, struct kw_arg stored) {
+    char buffer[NAME_MAX_BYTES], used_buffer[NAME_MAX_BYTES];
+    struct kw_arg name = restore_name(stored, buffer), segment = kw_arg_cut(&name, ':');
+    for (size_t i = 0; i < program->used_keys.argc; i++) {
+        if (kw_arg_overlaps(restore_name(program->used_keys.argv[i], used_buffer), segment)) return true;
+    }
+    return false;
+}
+
+/*
+ * Some libraries pass timestamps and job IDs in KEYS. The proxy removes those (lua/rewrite/plan.h), unless the script
+ * computes keys. A name that is unused in this call still counts as a key if it looks like the others. So does the
+ * namespace from which the script builds its names, because a family must cover it.
+ */
+static bool is_argument(const struct kw_txn_program *program, const struct kw_txn_summary *summary,
+                        struct kw_arg name) {
+    if (!program->has_undeclared || !kw_txn_program_is_lone_script(program)) return false;
+    if (name.len > NAME_MAX_BYTES) return false; /* a node does not report its use */
+    if (kw_slot_has_tag(name.data, name.len) || resembles_used_key(program, name)) return false;
+    size_t used = program->used_keys.argc;
+    bool knows_all_uses = used > 0 && used < KW_TXN_USED_KEYS_MAX && summary->ran && !summary->tried_copies;
+    return knows_all_uses || is_number(name);
+}
+
+static void select_keys(struct selection *selection, const struct kw_txn_program *program,
+                        const struct kw_txn_summary *summary) {
+    bool declares_key = false;
+    for (size_t i = 0; i < program->key_count; i++) {
+        const struct kw_txn_key *key = program->keys[i];
+        declares_key |= key->declared;
+        if (key->name.len == 0) continue; /* libraries pass "" for unused keys */
+        if (kw_namespace_is_internal(key->name.data, key->name.len)) continue;
+        if (key->declared && is_argument(program, summary, key->name))
+            selection->traits |= KW_SAMPLE_HAS_ARGUMENTS;
+        else
+            select_key(selection, key->name, key->slot);
+        if (selection->other.data && selection->count == KW_SAMPLE_KEYS - 1) break;
+    }
+    for (size_t i = 0; i < program->used_keys.argc; i++) {
+        struct kw_arg name = program->used_keys.argv[i];
+        const struct kw_txn_key *key = kw_txn_program_find_key(program, name);
+        if ((key && key->declared) || kw_namespace_is_internal(name.data, name.len)) continue;
+        selection->traits |= KW_SAMPLE_COMPUTES_KEYS | (declares_key ? 0 : KW_SAMPLE_DECLARES_NO_KEY);
+        if (!key) select_key(selection, name, kw_slot_of_key(name.data, name.len));
+    }
+    /* A key in another slot comes last, so that the sample keeps its name. */
+    if (selection->other.data) selection->names[selection->count++] = selection->other;
+}
+
+bool kw_advice_sample(struct kw_server *server, const struct kw_txn_program *program,
+                      const struct kw_txn_summary *summary, uint64_t elapsed_us) {
+    if (kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return false;
+    struct selection selection = {.traits = summary->distributed || summary->used_remote ? KW_SAMPLE_SPANS_SHARDS : 0};
+    select_keys(&selection, program, summary);
+    bool spans_slots = selection.other.data || selection.traits & KW_SAMPLE_HAS_ARGUMENTS;
+    if (selection.count == 0 || !spans_slots) return false;
+
+    char buffers[KW_SAMPLE_KEYS][NAME_MAX_BYTES];
+    for (size_t i = 0; i < selection.count; i++) selection.names[i] = restore_name(selection.names[i], buffers[i]);
+    struct kw_sample sample = {.weight = 1,
+                               .us = (uint32_t)elapsed_us,
+                               .attempts = summary->ran ? (uint16_t)summary->attempts : 0,
+                               .traits = selection.traits};
+    kw_sample_set_keys(&sample, selection.names, selection.count);
     pthread_mutex_lock(&server->advice->lock);
     kw_sampler_add(&server->advice->sampler, &sample);
     server->advice->is_due = true;
     pthread_mutex_unlock(&server->advice->lock);
     return sample.queue.library != 0;
-}
-
-bool kw_advice_sample(struct kw_server *server, const struct kw_txn_program *program, unsigned attempts,
-                      uint64_t elapsed_us) {
-    struct kw_sample sample = {.weight = 1, .us = (uint32_t)elapsed_us, .attempts = (uint16_t)attempts};
-    struct names names;
-    names.count = 0;
-    size_t other = 0;
-    while (other < program->key_count && program->keys[other]->slot == program->keys[0]->slot) other++;
-    if (other == program->key_count) return false;
-    /* A key in another slot comes last, so that the sample keeps its name. */
-    for (size_t i = 0; i < program->key_count && names.count < KW_SAMPLE_KEYS - 1; i++) {
-        if (i != other) add_name(&names, program->keys[i]->name);
-    }
-    add_name(&names, program->keys[other]->name);
-    return add_sample(server, sample, &names);
 }
 
 /* ---- Results. The caller of these two functions holds the lock. */

@@ -10,16 +10,17 @@
 struct kw_advice;
 struct kw_server;
 struct kw_txn_program;
+struct kw_txn_summary;
 
 struct kw_advice *kw_advice_new(void);
 void kw_advice_free(struct kw_advice *advice);
 
 /*
- * Samples a finished transaction's keys, including those that a script has not declared. `attempts` is 0 if it has
- * failed. Returns true if the keys belong to a queue that the leader may learn.
+ * Samples a finished transaction's keys, including those that a script has not declared. Returns true if the
+ * keys belong to a queue that the leader may learn.
  */
-bool kw_advice_sample(struct kw_server *server, const struct kw_txn_program *program, unsigned attempts,
-                      uint64_t elapsed_us);
+bool kw_advice_sample(struct kw_server *server, const struct kw_txn_program *program,
+                      const struct kw_txn_summary *summary, uint64_t elapsed_us);
 
 /* Call this on every tick of every worker. */
 void kw_advice_tick(struct kw_worker *worker);

@@ -85,8 +85,7 @@ void kw_txn_affinity_record(struct kw_txn_scheduler *scheduler, const struct kw_
         memset(scheduler->partners, 0, sizeof(scheduler->partners));
         scheduler->round_us = now_us;
     }
-    if (kw_advice_sample(scheduler->worker->server, program, summary->ran ? summary->attempts : 0, elapsed_us))
-        mark_queue_slots(scheduler, program);
+    if (kw_advice_sample(scheduler->worker->server, program, summary, elapsed_us)) mark_queue_slots(scheduler, program);
     uint16_t anchor = choose_anchor(scheduler, program);
     if (anchor == KW_SLOT_COUNT) return;
     uint32_t cost_us = cost_of(scheduler, summary->distributed, elapsed_us);
