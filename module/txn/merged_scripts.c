@@ -13,7 +13,7 @@
 
 #include "module/txn/steps_internal.h"
 
-enum { MAX_BUSY_MS = 100, MAX_REPLY_BYTES = 1 << 20 };
+enum { MAX_BUSY_MS = 100, MAX_REPLY_BYTES = 1 << 20, US_PER_SECOND = 1000 * 1000 };
 
 /*
  * This position in the journal holds the owed writes, and those below it mark the ones that have run. They all have
@@ -27,8 +27,30 @@ bool kw_merged_admit_next(kw_hop *h) {
     if (h->finished == 0) h->merged.started_ms = now_ms;
     h->merged.reply_bytes += h->journal.log.length + h->journal.largest_reply;
     h->merged.deferred_bytes = h->deferred.length;
+    h->merged.min_time_us = h->merged.time_us + 1;
     h->copy_calls = 0;
     return now_ms - h->merged.started_ms < MAX_BUSY_MS && h->merged.reply_bytes < MAX_REPLY_BYTES;
+}
+
+/*
+ * After Redis 7.0, TIME stands still for the whole hop. A sliding window that uses it as a member would count all calls
+ * of a batch as one. Each script takes more than a microsecond, so the result is never ahead of the clock.
+ */
+kw_text kw_merged_advance_time(kw_hop *h, kw_text reply) {
+    kw_arena *arena = &h->step->scratch;
+    kw_list parts = kw_reply_strings(arena, reply);
+    uint64_t seconds, microseconds;
+    if (parts.count != 2 || !kw_text_to_number(parts.items[0], UINT32_MAX, &seconds) ||
+        !kw_text_to_number(parts.items[1], US_PER_SECOND, &microseconds))
+        return reply;
+    long long time_us = (long long)(seconds * US_PER_SECOND + microseconds);
+    if (time_us < h->merged.min_time_us) time_us = h->merged.min_time_us;
+    h->merged.time_us = time_us;
+    kw_buffer advanced = {.arena = arena};
+    kw_buffer_header(&advanced, '*', 2);
+    kw_buffer_bulk(&advanced, kw_arena_integer(arena, time_us / US_PER_SECOND));
+    kw_buffer_bulk(&advanced, kw_arena_integer(arena, time_us % US_PER_SECOND));
+    return kw_buffer_contents(&advanced);
 }
 
 static void add_entry(kw_hop *h, uint32_t position, kw_text value) {

@@ -243,7 +243,9 @@ kw_text kw_call_run(kw_hop *h, const kw_call *call, unsigned flags) {
     if (!kw_call_start(h, call, &reply)) return reply;
     flags |= KW_CALL_CLIENT | (h->step->flags.read_only ? KW_CALL_READ : 0);
     kw_list argv = call->writes ? kw_copy_keep_stream_id(h, call->argv) : call->argv;
-    return kw_call_finish(h, h->step->server->call(&h->step->scratch, argv, flags));
+    reply = h->step->server->call(&h->step->scratch, argv, flags);
+    if (h->step->flags.merged && kw_text_is(call->name, "time")) reply = kw_merged_advance_time(h, reply);
+    return kw_call_finish(h, reply);
 }
 
 void kw_scatter_begin(kw_hop *h) {

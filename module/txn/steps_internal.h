@@ -250,6 +250,16 @@ typedef struct {
     bool denies_oom;      /* the script's current call does */
 } kw_journal;
 
+/* The state of a hop with several scripts: see merged_scripts.c. */
+typedef struct {
+    long long started_ms;
+    long long time_us;     /* the last reply to TIME */
+    long long min_time_us; /* for the current script */
+    size_t reply_bytes;    /* of the calls of the finished scripts */
+    size_t deferred_bytes; /* their part of `deferred` */
+    bool owes_writes;      /* a later hop must run some of those writes */
+} kw_merged;
+
 struct kw_hop {
     kw_step *step;
     void (*finish)(kw_hop *h);
@@ -279,13 +289,7 @@ struct kw_hop {
     kw_buffer deferred; /* the frames of those that wrote */
     kw_text first_copy; /* the first key whose copy a call has used; without bytes if there is none */
 
-    /* merged_scripts.c */
-    struct {
-        long long started_ms;
-        size_t reply_bytes;    /* of the calls of the finished scripts */
-        size_t deferred_bytes; /* their part of `deferred` */
-        bool owes_writes;      /* a later hop must run some of those writes */
-    } merged;
+    kw_merged merged;
 
     struct {
         bool is_needed;         /* the current command copies a value in parts, so it holds its keys for long */
@@ -386,6 +390,8 @@ bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply);
 
 /* Call this before each command, while the previous one still has its journal. Returns false to skip the rest. */
 bool kw_merged_admit_next(kw_hop *h);
+/* Returns the server's reply to TIME, or a later time in `scratch` if an earlier script has already seen that one. */
+kw_text kw_merged_advance_time(kw_hop *h, kw_text reply);
 /* Journals the deferred writes of the finished scripts, for a first hop that commits with a suspended one. */
 void kw_merged_pass_on_writes(kw_hop *h);
 /* Runs those writes in a later hop. Returns false, and suspends the script, if some of them need another hop. */

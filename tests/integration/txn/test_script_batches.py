@@ -139,6 +139,10 @@ class Pipelined(ScriptTest):
         self.assertEqual(self.c("LRANGE", self.total, 0, -1), ids)
         self.assertEqual([[entry[0] for entry in self.c("XRANGE", stream, "-", "+")] for stream in streams], [ids[::2], ids[1::2]])
 
+    def test_each_call_sees_a_later_time(self):
+        window = "local t = redis.call('TIME') redis.call('INCR', KEYS[1]) return redis.call('ZADD', KEYS[2], t[1], t[1] .. t[2])"
+        self.assertEqual(self.c.pipeline(self.calls(window, [self.key()] * 50)), [1] * 50)
+
     def test_large_replies_end_a_batch(self):
         self.c.ok("SET", self.total, "x" * 600000)
         script, steps = "redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[2])", self.home.calls("evalsha")
