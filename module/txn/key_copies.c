@@ -225,11 +225,19 @@ static bool restore(kw_step *s, const key_copy *copy, kw_text name) {
     return ttl_ms == 0 || s->server->get_expiry(name) != KW_NO_KEY;
 }
 
+/*
+ * `restored_ms` is the temporary key's expiry time before the call. After a relative TTL, that is early by the age of
+ * the hop. If each write adopted it, a limiter's window would shrink with every call of a batch.
+ */
+static void update_expiry(kw_step *s, key_copy *copy, kw_text temporary, long long restored_ms) {
+    long long expiry_ms = s->server->get_expiry(temporary);
+    if (expiry_ms != restored_ms) copy->expiry_ms = expiry_ms;
+}
+
 static void defer(kw_hop *h, key_copy *copy, kw_list argv, kw_text temporary, kw_text reply) {
     kw_step *s = h->step;
     kw_text stream_id = find_stream_id(argv) ? kw_reply_string(reply) : TEXT(""); /* NOMKSTREAM can return a null */
     kw_buffer_strings(&h->deferred, stream_id.length ? with_stream_id(s, argv, stream_id) : argv);
-    copy->expiry_ms = s->server->get_expiry(temporary);
     if (stream_id.length) {
         promise_stream_id(h, reply);
         copy->payload = stub_payload(s, stream_id);
@@ -250,16 +258,19 @@ bool kw_copy_intercept(kw_hop *h, const kw_call *call, kw_text *reply) {
     key_copy *copy = kw_table_get(&h->copies, call->keys.items[0]);
     kw_text temporary = kw_slot_key(&s->scratch, h->entry_slot, "tmp:1", TEXT(""));
     if (!copy || !can_run_on(copy, call) || ++h->copy_calls > MAX_CALLS || !restore(s, copy, temporary)) return false;
+    long long restored_ms = copy->expiry_ms < 0 ? copy->expiry_ms : s->server->get_expiry(temporary);
     kw_text *argv = kw_arena_copy_list(&s->scratch, call->argv);
     argv[1] = temporary;
     unsigned flags = KW_CALL_CLIENT | KW_CALL_LOCAL | (h->resp == 3 ? KW_CALL_RESP3 : 0);
     *reply = s->server->call(&s->scratch, (kw_list){argv, call->argv.count}, flags | (call->writes ? 0 : KW_CALL_READ));
     bool fails = kw_reply_is_error(*reply);
     bool names_copy = fails && memmem(reply->bytes, reply->length, temporary.bytes, temporary.length);
-    if (call->writes && !fails)
+    if (call->writes && !fails) {
+        update_expiry(s, copy, temporary, restored_ms);
         defer(h, copy, call->argv, temporary, *reply);
-    else if (!names_copy)
+    } else if (!names_copy) {
         (void)kw_call_finish(h, *reply);
+    }
     (void)write_locally(s, LIST(TEXT("UNLINK"), temporary));
     return !names_copy;
 }

@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import time
 
 import pytest
 
@@ -63,6 +64,14 @@ class Alone(ScriptTest):
         self.balances()
         self.freeze(self.home, self.participant)
         self.assertEqual(self.c("EVAL", script, 2, user, self.total), b"open")
+
+    def test_writes_to_a_copy_do_not_shorten_its_ttl(self):
+        script = "redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], 0, 'PX', 100) "
+        script += "for i = 1, 250 do redis.call('INCR', KEYS[2]) end return redis.call('PTTL', KEYS[2])"
+        for _ in range(5):
+            call, start = ("EVAL", fresh(script), 2, self.total, self.key()), time.monotonic()
+            ttl_ms = self.c(*call)
+            self.assertGreaterEqual(ttl_ms, 98 - (time.monotonic() - start) * 1000)
 
     def hold_on_a_cache(self, user):
         for name, value in (("maxmemory-policy", "allkeys-lru"), ("maxmemory", "1gb")):
