@@ -27,6 +27,7 @@ static const struct {
     [KW_DIALECT_STRICT_CRLF] = {NEVER, VERSION(9, 0)},
     [KW_DIALECT_FLUSH_SUSPENDS] = {VERSION(7, 4), NEVER},
     [KW_DIALECT_EVICTS_LOADED] = {VERSION(7, 4), NEVER},
+    [KW_DIALECT_FREEZES_TIME] = {VERSION(7, 2), 0},
 };
 
 static atomic_uint features;

@@ -22,6 +22,7 @@ enum kw_dialect_feature {
     KW_DIALECT_STRICT_CRLF,        /* each line of a multibulk request must end in CRLF */
     KW_DIALECT_FLUSH_SUSPENDS,     /* a synchronous flush runs in a thread, and suspends only its own connection */
     KW_DIALECT_EVICTS_LOADED,      /* a script that EVAL has brought can be evicted even after SCRIPT LOAD */
+    KW_DIALECT_FREEZES_TIME,       /* TIME stands still within a script or a MULTI */
     KW_DIALECT_FEATURE_COUNT,
 };
 

@@ -115,6 +115,7 @@ struct kw_request_tracking {
 /* How key locks have affected a request. */
 struct kw_request_lock {
     uint8_t waits;         /* how often the module has rejected it while it was first in its slot */
+    bool follows : 1;      /* it was last sent with a KW.AFTER tag */
     bool is_watched : 1;   /* a nil reply to its EXEC is a rejection */
     bool is_unchecked : 1; /* OK for its WATCH is a rejection, because the EXISTS before it has failed */
 };
@@ -182,10 +183,10 @@ struct kw_request {
     struct kw_request_unblock unblock;
     /* See request/lock_retry.h. */
     struct kw_request_lock lock;
-    bool follows : 1;        /* it was last sent with a KW.AFTER tag */
     bool rejected : 1;       /* the module has rejected it, possibly only to keep it in order */
     bool wrapped_script : 1; /* it calls a script inside the hop script: see txn/cross_slot.h */
     bool sets_seed : 1;      /* it runs a script that may call math.randomseed: see upstream/script_load.h */
+    bool reads_time : 1;     /* it runs a script that may call TIME: see collect() in request/send.c */
     bool has_call : 1;       /* `frame` only holds the client's arguments, for SLOWLOG or to repeat a listing */
     bool is_txn : 1;         /* a cross-slot transaction, which stays parked until it has finished */
     char reply_type;         /* first byte of the reply */

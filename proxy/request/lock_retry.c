@@ -70,14 +70,14 @@ static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
     if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return 0;
     int lookups = kw_blocking_look_up_ids(link, req);
     /* If the node rejects a lookup, it must reject the command too. */
-    req->follows = lookups > 0 && kw_key_locks_enforced(&link->locks);
+    req->lock.follows = lookups > 0 && kw_key_locks_enforced(&link->locks);
     return lookups < 0 ? KW_ENOMEM : kw_key_locks_declare_blocking(link, req);
 }
 
 int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool follows) {
     bool watching = false;
-    req->follows = follows && kw_locked_is_possible(link, req);
-    if (!req->follows) {
+    req->lock.follows = follows && kw_locked_is_possible(link, req);
+    if (!req->lock.follows) {
         if (kw_locked_reserve(link, req)) return KW_ENOMEM;
         if (req->flags & KW_REQF_WATCH && kw_watch_renewal_prepare(link, req)) return KW_ENOMEM;
         if (req->skip_total && kw_locked_is_possible(link, req) && kw_key_locks_watch(link, req->slot, &watching))
@@ -85,7 +85,7 @@ int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *byt
         if (req->flags & KW_REQF_UNBOUNDED && prepare_blocking(link, req)) return KW_ENOMEM;
     }
     req->lock.is_watched = watching && !kw_watch_is_exec(req);
-    if (req->follows) return kw_key_locks_send_follower(link, req, bytes, len);
+    if (req->lock.follows) return kw_key_locks_send_follower(link, req, bytes, len);
     return kw_request_is_blocking(req) ? kw_wait_queue_send(link, req) : kw_family_check_send(link, req, bytes, len);
 }
 
@@ -180,7 +180,7 @@ void kw_locked_reply_timeout(const struct kw_node *node, struct kw_request *req)
 static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uint64_t now_us) {
     link->node->rejection_rtt_us = now_us - req->sent_us;
     /* A follower waits for the request before it anyway, and its own keys may not be locked at all. */
-    if (req->follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
+    if (req->lock.follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
     if (req->slot >= 0 && !req->lock.waits)
         kw_contention_add((unsigned)req->slot, KW_CONTENTION_REJECTED, kw_worker_now_s(link->worker));
     if (req->lock.waits < UINT8_MAX) req->lock.waits++;

@@ -11,6 +11,7 @@
 #include "base/error.h"
 #include "base/resp/command_writer.h"
 #include "base/resp/value_reader.h"
+#include "base/server_dialect.h"
 #include "cluster/keyspace/numbered_databases.h"
 #include "cluster/slot.h"
 #include "proxy/core/features.h"
@@ -251,11 +252,15 @@ static int send_guard(struct kw_link *link, int slot) {
 static unsigned collect(struct kw_request *first, struct kw_request *members[MAX_MEMBERS]) {
     unsigned count = 0, seen = 0;
     size_t bytes = 0;
+    bool reads_time = false;
     for (struct kw_request *req = first; req && count < MAX_MEMBERS && seen++ < MAX_LOOKAHEAD; req = req->active_next) {
         if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE) || req->is_txn) break; /* it has other slots too */
         if (req->slot != first->slot) continue;
         bytes += kw_frame_bytes(&req->frame);
         if (req->state != KW_REQ_PARKED || req->overtaken || bytes > MAX_BYTES || !can_bundle(req)) break;
+        /* A sliding window that uses TIME as a member would count all calls of one MULTI as a single call. */
+        if (reads_time && req->reads_time && kw_dialect_has(KW_DIALECT_FREEZES_TIME)) break;
+        reads_time |= req->reads_time;
         members[count++] = req;
     }
     return count;
@@ -266,7 +271,7 @@ static int send_member(struct kw_link *link, struct kw_request *req) {
     uint32_t calls = req->flags & KW_REQF_RUNS_SCRIPTS;
     kw_dispatch_unpark(req);
     req->flags &= ~calls;
-    req->follows = false;
+    req->lock.follows = false;
     int err = kw_link_is_closing(link) ? KW_ENOMEM : kw_link_send(link, req, NULL, 0);
     req->flags |= calls;
     return err;

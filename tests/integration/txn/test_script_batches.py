@@ -150,7 +150,11 @@ class Pipelined(ScriptTest):
 
     def test_each_call_sees_a_later_time(self):
         window = "local t = redis.call('TIME') redis.call('INCR', KEYS[1]) return redis.call('ZADD', KEYS[2], t[1], t[1] .. t[2])"
-        self.assertEqual(self.c.pipeline(self.calls(window, [self.key()] * 50)), [1] * 50)
+        self.c.ok("FUNCTION", "LOAD", "#!lua name=limits\nredis.register_function('window', function(KEYS) %s end)" % window)
+        self.addCleanup(self.c, "FUNCTION", "DELETE", "limits")
+        placements = [(self.key(), self.total), (self.key(HOME), self.total), ("{user}:count", "{user}:window")]
+        for call, keys in itertools.product([("EVAL", window), ("FCALL", "window")], placements):
+            self.assertEqual(self.c.pipeline([(*call, 2, *keys)] * 50), [1] * 50, (call[0], keys))
 
     def test_large_replies_end_a_batch(self):
         self.c.ok("SET", self.total, "x" * 600000)
