@@ -3,8 +3,11 @@
 -- A sorted set orders equal scores by name, so members with the same score S are stored at slightly different positions:
 -- the first at S, and each later one a step below the previous one. All positions are above S - 1, so rounding up restores
 -- S. A double has 53 bits, and those that S does not need distinguish the positions. There are about 8 billion positions
--- at a score of 1 million, 8 million at 1 billion, and 8,192 at 10^12. Once they are used up, further members share the
--- last position and are ordered by name. No timestamps are involved: the order of the calls decides.
+-- at a score of 1 million, 8 million at 1 billion, and 8,192 at 10^12. When the last one is taken, the members move up
+-- into the positions of those who have left. If that is not possible, further members share the last position and are
+-- ordered by name. No timestamps are involved: the order of the calls decides.
+
+local MAX_MOVED_TIES = 8192 -- moving more would block the server for too long
 
 -- Returns the distance between two positions: a power of two that is exact for every number between S - 1 and S.
 local function position_step(score)
@@ -19,8 +22,20 @@ local function next_position(board, score)
   if not lowest then
     return score
   end
-  local position = tonumber(lowest) - position_step(score)
-  return position > score - 1 and position or lowest
+  local step = position_step(score)
+  local position = tonumber(lowest) - step
+  if position > score - 1 then
+    return position
+  end
+  local ties = redis.call('ZCOUNT', board, lower_bound, score)
+  local has_gaps = ties * step < 1
+  if not has_gaps or ties > MAX_MOVED_TIES then
+    return lowest
+  end
+  for i, member in ipairs(redis.call('ZREVRANGEBYSCORE', board, score, lower_bound)) do
+    redis.call('ZADD', board, score - (i - 1) * step, member)
+  end
+  return score - ties * step
 end
 
 local function score_of(board, member)

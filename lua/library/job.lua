@@ -7,14 +7,18 @@
 -- The attempt number, which the consumer group counts, identifies a job's owner. Workers therefore need no names, and a
 -- worker that returns after its lease has expired cannot finish another worker's attempt.
 
-local GROUP = 'keyway' -- also the name of its only consumer
+local GROUP = 'keyway' -- also the name of the consumer that has the leased jobs
+local WAITING = 'waiting' -- the consumer that has the jobs whose attempt has failed
 local MAX_DEAD_JOBS = 10000
 local MAX_DELAY_MS = 3600000
 
--- Returns the number of the job's latest attempt, or nil if the job does not exist or has never been claimed.
+-- Returns the number of the job's latest attempt, and whether that attempt has failed. Returns nil if the job does not exist
+-- or has never been claimed.
 local function current_attempt(jobs, id)
   local found = redis.pcall('XPENDING', jobs, GROUP, id, id, 1)[1]
-  return found and found[4]
+  if found then
+    return found[4], found[2] == WAITING
+  end
 end
 
 local function remove_job(jobs, due, id)
@@ -62,7 +66,7 @@ define('kw_job_claim', 'jobs due dead', 'count:1 lease_ms:1 tries:1', function(k
     claimed[#claimed + 1] = { entry[1], attempt, entry[2][2] }
   end
 
-  for _, id in ipairs(redis.call('ZRANGEBYSCORE', due, '-inf', now, 'LIMIT', 0, count)) do
+  local function take_due(id)
     local attempt = current_attempt(jobs, id)
     if not attempt then
       redis.call('ZREM', due, id) -- the stream or this entry has been deleted
@@ -77,6 +81,17 @@ define('kw_job_claim', 'jobs due dead', 'count:1 lease_ms:1 tries:1', function(k
       end
     end
   end
+
+  -- A due job that has no attempt left does not count. The limit on those keeps the call from blocking the server.
+  local taken = 0
+  repeat
+    local wanted = count - #claimed
+    local ids = redis.call('ZRANGEBYSCORE', due, '-inf', now, 'LIMIT', 0, wanted)
+    for _, id in ipairs(ids) do
+      take_due(id)
+    end
+    taken = taken + #ids
+  until #ids < wanted or #claimed == count or taken - #claimed >= MAX_DEAD_JOBS
   if #claimed < count then
     for _, entry in ipairs(read_new_jobs(jobs, count - #claimed)) do
       lease(entry, 1)
@@ -94,7 +109,9 @@ define('kw_job_ack', 'jobs due', 'id try:1', function(keys, id, attempt)
 end, 'allow-oom')
 
 define('kw_job_extend', 'jobs due', 'id try:1 lease_ms:1', function(keys, id, attempt, lease_ms)
-  if current_attempt(keys[1], id) ~= attempt then
+  -- A worker that extends its lease on a timer can do so just after it has reported a failure. The delay must stay.
+  local latest, has_failed = current_attempt(keys[1], id)
+  if latest ~= attempt or has_failed then
     return 0
   end
   redis.call('ZADD', keys[2], now_ms() + lease_ms, id)
@@ -114,5 +131,6 @@ define('kw_job_retry', 'jobs due dead', 'id try:1 tries:1 delay_ms:0 [most_ms:0]
   end
   local wait_ms = math.min(delay_ms * 2 ^ math.min(attempt - 1, 50), max_delay_ms or MAX_DELAY_MS)
   redis.call('ZADD', due, now_ms() + wait_ms, id)
+  redis.call('XCLAIM', jobs, GROUP, WAITING, 0, id, 'JUSTID') -- JUSTID keeps the attempt number
   return wait_ms
 end)

@@ -156,6 +156,18 @@ class Library(harness.ProxyTest):
         self.assertEqual({row[2] for row in self.call("kw_board_top", "{t}most", 20)}, {2**53 - 1})
         self.assertError(self.c("FCALL", "kw_board_add", 1, "{t}most", "a", 1), "ERR The score would be out of range")
 
+    @pytest.mark.core
+    def test_board_reuses_the_positions_of_members_who_have_left(self):
+        """These scores have 32 positions. Ordering by name would put the later member first."""
+        for score in (2**47 + 5, -(2**47) - 5):
+            board, tied = "{t}%d" % score, []
+            for number in range(100):
+                if len(tied) == 32:
+                    self.call("kw_board_add", board, tied.pop(self.random.randrange(32)), -1000)
+                tied.append(b"%03d" % number)
+                self.assertEqual(self.call("kw_board_set", board, tied[-1], score), [len(tied), score])
+            self.assertEqual([row[1:] for row in self.call("kw_board_top", board, 32)], [[member, score] for member in tied])
+
     def test_board_with_concurrent_writers(self):
         keys = ["{%s}shared" % tag for tag in self.tags()]
 
@@ -278,6 +290,34 @@ class Library(harness.ProxyTest):
         self.assertEqual(self.call("kw_job_retry", queue, first, 2, 2, 1000), -1)
         self.assertEqual(self.c.ok("XRANGE", dead, "-", "+")[0][1], [b"job", b"a", b"id", first, b"tries", b"2"])
         self.assertEqual(self.call("kw_job_ack", "%s %s" % (jobs, due), first, 2), 0)
+
+    @pytest.mark.core
+    def test_late_extension_keeps_the_delay(self):
+        queue = self.queue("late")
+        jobs, due, _ = queue.split()
+        job_id = self.call("kw_job_add", jobs, "a")
+        self.call("kw_job_claim", queue, 1, 60000, 5)
+        self.call("kw_job_retry", queue, job_id, 1, 5, 600000)
+        retry_at = self.c.ok("ZSCORE", due, job_id)
+        self.assertEqual(self.call("kw_job_extend", "%s %s" % (jobs, due), job_id, 1, 1), 0)
+        self.assertEqual(self.c.ok("ZSCORE", due, job_id), retry_at)
+        self.call("kw_job_retry", queue, job_id, 1, 5, 0)
+        self.assertEqual(self.call("kw_job_claim", queue, 1, 60000, 5), [[job_id, 2, b"a"]])
+        self.assertEqual(self.call("kw_job_extend", "%s %s" % (jobs, due), job_id, 2, 60000), 1)
+
+    @pytest.mark.core
+    def test_dead_jobs_do_not_use_up_the_count(self):
+        queue = self.queue("dead")
+        jobs, due, dead = queue.split()
+        *exhausted, retried = [self.call("kw_job_add", jobs, "a") for _ in range(4)]
+        self.call("kw_job_claim", queue, 4, 60000, 2)
+        expire_leases = ("ZADD", due, *[word for job_id in exhausted for word in (0, job_id)])
+        self.c.ok(*expire_leases)
+        self.assertEqual(len(self.call("kw_job_claim", queue, 4, 60000, 2)), 3)
+        self.c.ok(*expire_leases)
+        self.call("kw_job_retry", queue, retried, 1, 2, 0)
+        self.assertEqual(self.call("kw_job_claim", queue, 1, 60000, 2), [[retried, 2, b"a"]])
+        self.assertEqual(self.c.ok("XLEN", dead), 3)
 
     def test_deleted_job_queue(self):
         queue = self.queue("gone")
