@@ -324,10 +324,34 @@ static bool may_start_automatic(const struct kw_migration *mig) {
     return !mig->failover && !is_restoring && !kw_families_delay_slots(kw_migration_state(mig), NULL);
 }
 
+/* Submits the moved slots, atomically with the migration that moves more of them, unless `op` is NULL. */
+static bool record_affinity(struct kw_migration *mig, const struct kw_migration_op *op) {
+    const struct kw_migrator *migrator = mig->migrator;
+    struct kw_str slots = {0}, text = {0}, both = {0};
+    kw_affinity_encode(&migrator->affinity, &slots);
+    struct kw_record change = kw_record_set(KW_META_CLUSTER, KW_AFFINITY_KEY, slots.len ? slots.data : "", slots.len,
+                                            migrator->affinity_version);
+    if (op) {
+        kw_migration_op_print(&text, op);
+        struct kw_record start =
+            kw_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, migrator->op_version);
+        kw_record_encode(&both, &change);
+        kw_record_encode(&both, &start);
+        change = (struct kw_record){.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
+    }
+    bool sent = kw_task_submit(&mig->task, &change, NULL, 0, on_recorded, mig) == 0;
+    kw_str_deinit(&slots);
+    kw_str_deinit(&text);
+    kw_str_deinit(&both);
+    return sent;
+}
+
 /* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
 static void plan_affinity(struct kw_migration *mig) {
     struct kw_migration_op op = {0};
     uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)mig->options.settings->affinity_ttl_s * 1000;
+    struct kw_arg recorded = kw_meta_state_value(kw_migration_state(mig), KW_META_CLUSTER, KW_AFFINITY_KEY);
+    if (mig->migrator->affinity.count == 0 && recorded.len == 0) return;
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
     if (now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || !may_start_automatic(mig)) return;
     if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op) &&
@@ -335,7 +359,9 @@ static void plan_affinity(struct kw_migration *mig) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");
         KW_ASSERT(!mig->busy && op.transfer_count > 0);
-        mig->busy = record(mig, &op, NULL);
+        mig->busy = record_affinity(mig, &op);
+    } else if (!kw_affinity_matches(&mig->migrator->affinity, recorded)) {
+        mig->busy = record_affinity(mig, NULL);
     }
     kw_migration_op_deinit(&op);
 }
@@ -390,8 +416,7 @@ static void evaluate(uv_timer_t *timer) {
     await_authority(mig, &next);
     execute_step(mig, &next);
     const struct kw_migrator *migrator = mig->migrator;
-    if (mig == migrator->sources && migrator->affinity.count && migrator->op.step == KW_MIGRATION_ENDED)
-        plan_affinity(mig);
+    if (mig == migrator->sources && migrator->op.step == KW_MIGRATION_ENDED) plan_affinity(mig);
 }
 
 /* ---- committed operations */

@@ -133,6 +133,7 @@ struct kw_migrator {
     struct kw_migration_op op; /* owned; as recorded, or ENDED */
     uint64_t op_version;       /* of its record; 0: none */
     struct kw_affinity_table affinity;
+    uint64_t affinity_version; /* of the record that `affinity` is based on; 0: none */
     unsigned open_tasks;
 };
 

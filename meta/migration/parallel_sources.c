@@ -195,10 +195,22 @@ static void load_op(struct kw_migrator *migrator, bool is_leader) {
     assign_transfers(migrator);
 }
 
+/* A new leader can still apply its predecessor's last record. Its own records only repeat its table. */
+static void load_affinity(struct kw_migrator *migrator, bool is_leader) {
+    const struct kw_meta_state *state = kw_migration_state(migrator->sources);
+    uint64_t version = kw_meta_state_version(state, KW_META_CLUSTER, KW_AFFINITY_KEY);
+    bool has_new_role = is_leader != migrator->sources->is_leader;
+    if (!has_new_role && version == migrator->affinity_version) return;
+    struct kw_arg record = kw_meta_state_value(state, KW_META_CLUSTER, KW_AFFINITY_KEY);
+    if (has_new_role || !kw_affinity_matches(&migrator->affinity, record))
+        kw_affinity_decode(&migrator->affinity, record, kw_clock_ms());
+    migrator->affinity_version = version;
+}
+
 void kw_migration_update(struct kw_migrator *migrator) {
     if (!migrator || migrator->sources->task.closing) return;
     bool is_leader = kw_raft_node_role(migrator->sources->options.raft_node) == KW_ROLE_LEADER;
-    if (is_leader != migrator->sources->is_leader) migrator->affinity.count = 0;
+    load_affinity(migrator, is_leader);
     load_op(migrator, is_leader);
     for (unsigned i = 0; i < SOURCES; i++) kw_migration_refresh(&migrator->sources[i], is_leader);
 }

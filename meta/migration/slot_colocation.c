@@ -40,8 +40,35 @@ void kw_affinity_record(struct kw_affinity_table *affinity, const struct kw_map 
     KW_ASSERT(slot < KW_SLOT_COUNT && anchor < KW_SLOT_COUNT);
     if (slot == anchor || map->node_count == 0 || map->owner[slot] < 0 || map->owner[anchor] < 0) return;
     if (join(affinity, map, slot, anchor_of(affinity, anchor), now_ms)) return;
-    /* Once two slots are co-located, proxies cannot tell which has the large value, so accept either order. */
-    if (anchor_of(affinity, anchor) == slot) (void)join(affinity, map, anchor, slot, now_ms);
+    /* Proxies cannot tell which slot has the large value, so `slot` may be the anchor here. */
+    if (!find_entry(affinity, slot)) (void)join(affinity, map, anchor, slot, now_ms);
+}
+
+static bool is_large_anchor(const struct kw_affinity_table *affinity, unsigned anchor) {
+    for (unsigned i = 0; i < affinity->count; i++) {
+        if (affinity->entries[i].anchor == anchor && affinity->entries[i].has_large_anchor) return true;
+    }
+    return false;
+}
+
+void kw_affinity_note_large(struct kw_affinity_table *affinity, const struct kw_map *map, unsigned slot) {
+    struct kw_colocated_slot *entry = find_entry(affinity, slot);
+    if (!entry) return;
+    if (entry->is_returning) { /* it has grown, and stays where it is */
+        *entry = affinity->entries[--affinity->count];
+        return;
+    }
+    /* If two large slots took turns as the anchor, the small slots of their group would migrate back and forth. */
+    uint16_t former = entry->anchor;
+    if (is_large_anchor(affinity, former) || map->node_count == 0 || map->owner[former] < 0) return;
+    *entry = (struct kw_colocated_slot){.slot = former, .anchor = former, .reported_ms = entry->reported_ms};
+    memcpy(entry->home, map->nodes[map->owner[former]].id, sizeof(entry->home));
+    for (entry = affinity->entries; entry < affinity->entries + affinity->count; entry++) {
+        if (entry->anchor != former) continue;
+        entry->anchor = (uint16_t)slot;
+        entry->has_large_anchor = true;
+        entry->cooldown_until_ms = 0;
+    }
 }
 
 /* Returns true if `to` has room for `count` more co-located slots, and `from` keeps a slot for them to return to. */
@@ -74,27 +101,89 @@ static bool add_to_migration(struct kw_migration_op *op, const char *from, const
     return true;
 }
 
+static void plan_follow(const struct kw_affinity_table *affinity, struct kw_colocated_slot *entry,
+                        const struct kw_map *map, uint64_t now_ms, struct kw_migration_op *op) {
+    int from = map->owner[entry->slot], to = map->owner[entry->anchor];
+    entry->is_returning = false;
+    if (from < 0 || to < 0 || from == to) return;
+    if (now_ms < entry->cooldown_until_ms || has_lagging_replica(map, from, to)) return;
+    if (may_move(affinity, map, from, to, op->total + 1)) {
+        if (!add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) return;
+        op->reason = KW_MIGRATION_TO_COLOCATE;
+        entry->has_moved = true;
+    }
+    entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
+}
+
+/* Returns false if the slot is at home, or has no home. Until then, its entry stays, because a return can fail. */
+static bool plan_return(struct kw_colocated_slot *entry, const struct kw_map *map, uint64_t now_ms,
+                        struct kw_migration_op *op) {
+    int from = map->owner[entry->slot], to = kw_handover_primary(map, entry->home);
+    if (!entry->has_moved || from < 0 || to < 0 || from == to) return false;
+    if (!kw_map_owns_slots(map, to)) return false; /* that shard is about to be removed */
+    bool has_just_failed = entry->is_returning && now_ms < entry->cooldown_until_ms;
+    if (has_just_failed || has_lagging_replica(map, from, to)) return true;
+    if (!add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) return true;
+    if (op->reason != KW_MIGRATION_TO_COLOCATE) op->reason = KW_MIGRATION_TO_SEPARATE;
+    entry->is_returning = true;
+    entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
+    return true;
+}
+
+/* Identifies the home shard by its current primary, because a former one may leave the cluster. */
+static void update_home(struct kw_colocated_slot *entry, const struct kw_map *map) {
+    int primary = entry->has_moved ? kw_handover_primary(map, entry->home) : map->owner[entry->slot];
+    if (primary >= 0) memcpy(entry->home, map->nodes[primary].id, sizeof(entry->home));
+}
+
 bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *map, uint64_t ttl_ms, uint64_t now_ms,
                       struct kw_migration_op *op) {
     KW_ASSERT(op->transfer_count == 0);
     if (map->node_count == 0) affinity->count = 0;
     for (unsigned i = affinity->count; i-- > 0;) {
         struct kw_colocated_slot *entry = &affinity->entries[i];
-        bool expired = now_ms - entry->reported_ms >= ttl_ms;
-        int from = map->owner[entry->slot];
-        int to = expired ? kw_handover_primary(map, entry->home) : map->owner[entry->anchor];
-        if (from >= 0 && to >= 0 && from != to && (expired || now_ms >= entry->cooldown_until_ms)) {
-            if (has_lagging_replica(map, from, to)) continue;
-            /* A shard without slots is about to be removed. */
-            bool allowed = expired ? kw_map_owns_slots(map, to) : may_move(affinity, map, from, to, op->total + 1);
-            if (allowed && !add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) continue;
-            if (allowed && op->reason != KW_MIGRATION_TO_COLOCATE)
-                op->reason = expired ? KW_MIGRATION_TO_SEPARATE : KW_MIGRATION_TO_COLOCATE;
-            entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
-        }
-        if (expired) *entry = affinity->entries[--affinity->count];
+        update_home(entry, map);
+        if (now_ms - entry->reported_ms < ttl_ms)
+            plan_follow(affinity, entry, map, now_ms, op);
+        else if (!plan_return(entry, map, now_ms, op))
+            *entry = affinity->entries[--affinity->count];
     }
     return op->total > 0;
+}
+
+void kw_affinity_encode(const struct kw_affinity_table *affinity, struct kw_str *out) {
+    for (unsigned i = 0; i < affinity->count; i++) {
+        const struct kw_colocated_slot *entry = &affinity->entries[i];
+        if (entry->has_moved) kw_str_printf(out, "%u %u %s ", entry->slot, entry->anchor, entry->home);
+    }
+}
+
+bool kw_affinity_matches(const struct kw_affinity_table *affinity, struct kw_arg record) {
+    struct kw_str text = {0};
+    kw_affinity_encode(affinity, &text);
+    bool matches = text.len == record.len && (text.len == 0 || memcmp(text.data, record.data, text.len) == 0);
+    kw_str_deinit(&text);
+    return matches;
+}
+
+static bool take_slot(struct kw_arg *rest, uint16_t *slot) {
+    struct kw_arg word = kw_arg_cut(rest, ' ');
+    long long number;
+    if (!kw_arg_int(&word, &number) || number < 0 || number >= KW_SLOT_COUNT) return false;
+    *slot = (uint16_t)number;
+    return true;
+}
+
+void kw_affinity_decode(struct kw_affinity_table *affinity, struct kw_arg record, uint64_t now_ms) {
+    affinity->count = 0;
+    while (record.len > 0 && affinity->count < KW_AFFINITY_SLOTS_MAX) {
+        struct kw_colocated_slot entry = {.has_moved = true, .reported_ms = now_ms};
+        if (!take_slot(&record, &entry.slot) || !take_slot(&record, &entry.anchor)) return;
+        struct kw_arg home = kw_arg_cut(&record, ' ');
+        if (home.len != KW_TOPO_ID_LEN) return;
+        memcpy(entry.home, home.data, home.len);
+        affinity->entries[affinity->count++] = entry;
+    }
 }
 
 void kw_affinity_slots(const struct kw_affinity_table *affinity, struct kw_slot_set *slots) {

@@ -122,6 +122,7 @@ static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *c
     if (mig->op.reason != KW_MIGRATION_REQUESTED && (database || large_bytes || keys > AUTOMATIC_KEYS_MAX)) {
         kw_slot_set_add(&mig->skipped, slot);
         snprintf(mig->why, sizeof(mig->why), "slot %u holds too much data to be migrated automatically", slot);
+        kw_affinity_note_large(&mig->migrator->affinity, kw_migration_map(mig), slot);
         return;
     }
     if (large_bytes && !has_room(mig, large_bytes)) {

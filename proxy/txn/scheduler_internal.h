@@ -200,6 +200,7 @@ struct kw_txn_scheduler {
     } partners[KW_SLOT_COUNT];
     uint32_t recorded;
     uint64_t round_us, distributed_us;
+    uint64_t charged_us; /* when the last transaction on several declared slots ended */
 };
 
 /* Returns the worker's scheduler, and creates it on first use. */

@@ -6,7 +6,9 @@
  * it. Each other slot remembers one anchor and the time that transactions with it have taken. Transactions with other
  * anchors reduce that time faster (a weighted Boyer-Moore majority vote), so a slot whose partners keep changing never
  * qualifies. Counting time instead of transactions makes a pair that is slow because of network latency qualify as soon
- * as one that is merely frequent.
+ * as one that is merely frequent. A transaction also gets a part of the time since the worker's previous one, so a
+ * steady workload qualifies within seconds even at a low rate. All workloads share that time, so it does not help a
+ * pair that is one of many.
  */
 #include <string.h>
 
@@ -20,7 +22,9 @@ enum {
     ROUND_US = 10 * 1000 * 1000, /* interval at which all costs are reset */
     THRESHOLD_US = 200 * 1000,   /* about what it costs to migrate a slot with 10,000 small keys */
     MIN_COST_US = 1000,
-    MAX_COST_US = THRESHOLD_US / 10, /* so that one stall does not move a slot */
+    MAX_COST_US = THRESHOLD_US / 10,           /* so that one stall does not move a slot */
+    MAX_SERIAL_COST_US = THRESHOLD_US / 3 + 1, /* for a transaction that has not shared a stall with the previous one */
+    INTERVAL_DIVISOR = 20,                     /* a worker's only workload reaches the threshold in 4 seconds */
     OTHER_ANCHOR_WEIGHT = 4,
 };
 
@@ -41,10 +45,17 @@ static void vote(struct kw_txn_scheduler *scheduler, uint16_t slot, uint16_t anc
     }
 }
 
+static uint64_t clamp(uint64_t value, uint64_t min, uint64_t max) {
+    return value < min ? min : value > max ? max : value;
+}
+
 /* Returns a transaction's cost. Co-located slots are charged the distributed average, so that they stay together. */
 static uint32_t cost_of(struct kw_txn_scheduler *scheduler, bool distributed, uint64_t elapsed_us) {
-    uint64_t cost_us = distributed ? elapsed_us : scheduler->distributed_us;
-    cost_us = cost_us < MIN_COST_US ? MIN_COST_US : cost_us > MAX_COST_US ? MAX_COST_US : cost_us;
+    uint64_t now_us = kw_worker_now_us(scheduler->worker), interval_us = now_us - scheduler->charged_us;
+    scheduler->charged_us = now_us;
+    uint64_t min_us = clamp(interval_us / INTERVAL_DIVISOR, MIN_COST_US, MAX_COST_US);
+    uint64_t max_us = clamp(interval_us, MAX_COST_US, MAX_SERIAL_COST_US);
+    uint64_t cost_us = clamp(distributed ? elapsed_us : scheduler->distributed_us, min_us, max_us);
     if (distributed) scheduler->distributed_us = (3 * scheduler->distributed_us + cost_us) / 4;
     return (uint32_t)cost_us;
 }

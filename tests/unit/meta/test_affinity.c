@@ -16,6 +16,7 @@ enum { TTL_MS = 600 * 1000 };
 struct cluster {
     struct kw_map map;
     struct kw_affinity_table affinity;
+    struct kw_slot_set large;
 };
 
 static unsigned first_slot(const struct cluster *cluster, unsigned shard) {
@@ -49,9 +50,14 @@ static unsigned migrate(struct cluster *cluster, uint64_t now_ms) {
     while (kw_affinity_plan(&cluster->affinity, &cluster->map, TTL_MS, now_ms, &op)) {
         int target = kw_map_find(&cluster->map, op.transfers[0].to);
         for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-            if (kw_slot_set_has(&op.transfers[0].slots, slot)) cluster->map.owner[slot] = (int16_t)target;
+            if (!kw_slot_set_has(&op.transfers[0].slots, slot)) continue;
+            if (kw_slot_set_has(&cluster->large, slot)) {
+                kw_affinity_note_large(&cluster->affinity, &cluster->map, slot);
+            } else {
+                cluster->map.owner[slot] = (int16_t)target;
+                moved++;
+            }
         }
-        moved += op.total;
         kw_migration_op_deinit(&op);
     }
     return moved;
@@ -93,11 +99,73 @@ static void test_small_shard_keeps_a_slot(void **state KW_UNUSED) {
     cluster_free(cluster);
 }
 
+enum { LOW = 0, MIDDLE = 8000, HIGH = 16000 }; /* one slot on each of three shards */
+
+static void report_three(struct cluster *cluster, uint64_t now_ms) {
+    kw_affinity_record(&cluster->affinity, &cluster->map, HIGH, LOW, now_ms);
+    kw_affinity_record(&cluster->affinity, &cluster->map, MIDDLE, LOW, now_ms);
+}
+
+static void change_leader(struct cluster *cluster, uint64_t now_ms) {
+    struct kw_str record = {0};
+    kw_affinity_encode(&cluster->affinity, &record);
+    kw_affinity_decode(&cluster->affinity, (struct kw_arg){record.data, record.len}, now_ms);
+    assert_true(kw_affinity_matches(&cluster->affinity, (struct kw_arg){record.data, record.len}));
+    kw_str_deinit(&record);
+}
+
+static void test_small_slots_follow_a_large_one_and_a_new_leader_returns_them(void **state KW_UNUSED) {
+    static const unsigned slots[] = {LOW, MIDDLE, HIGH};
+    for (unsigned large = 0; large < 3; large++) {
+        struct cluster *cluster = cluster_new(3);
+        kw_slot_set_add(&cluster->large, slots[large]);
+        report_three(cluster, 0);
+        migrate(cluster, 0);
+        for (unsigned i = 0; i < 3; i++) assert_int_equal(cluster->map.owner[slots[i]], large);
+        change_leader(cluster, 0);
+        report_three(cluster, TTL_MS - 1);
+        assert_int_equal(migrate(cluster, TTL_MS), 0);
+        assert_int_equal(migrate(cluster, 2ULL * TTL_MS), 2);
+        for (unsigned i = 0; i < 3; i++) assert_int_equal(cluster->map.owner[slots[i]], i);
+        assert_int_equal(cluster->affinity.count, 0);
+        cluster_free(cluster);
+    }
+}
+
+static void test_small_slot_does_not_oscillate_between_large_ones(void **state KW_UNUSED) {
+    struct cluster *cluster = cluster_new(3);
+    kw_slot_set_add(&cluster->large, LOW);
+    kw_slot_set_add(&cluster->large, HIGH);
+    report_three(cluster, 0);
+    migrate(cluster, 0);
+    for (uint64_t now_ms = 0; now_ms < 2ULL * TTL_MS; now_ms += 10000) {
+        report_three(cluster, now_ms);
+        assert_int_equal(migrate(cluster, now_ms), 0);
+    }
+    cluster_free(cluster);
+}
+
+static void test_failed_return_is_repeated_unless_the_slot_has_grown(void **state KW_UNUSED) {
+    struct cluster *cluster = cluster_new(3);
+    struct kw_migration_op op = {0};
+    report_three(cluster, 0);
+    assert_int_equal(migrate(cluster, 0), 2);
+    while (kw_affinity_plan(&cluster->affinity, &cluster->map, TTL_MS, TTL_MS, &op)) kw_migration_op_deinit(&op);
+    kw_slot_set_add(&cluster->large, HIGH);
+    assert_int_equal(migrate(cluster, 2ULL * TTL_MS), 1);
+    assert_int_equal(cluster->map.owner[MIDDLE], 1);
+    assert_int_equal(cluster->affinity.count, 0);
+    cluster_free(cluster);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_slot_follows_its_anchor_and_returns),
         cmocka_unit_test(test_shard_takes_the_same_number_of_slots_at_any_size),
         cmocka_unit_test(test_small_shard_keeps_a_slot),
+        cmocka_unit_test(test_small_slots_follow_a_large_one_and_a_new_leader_returns_them),
+        cmocka_unit_test(test_small_slot_does_not_oscillate_between_large_ones),
+        cmocka_unit_test(test_failed_return_is_repeated_unless_the_slot_has_grown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
