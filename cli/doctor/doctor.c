@@ -220,15 +220,24 @@ static void check_parked(struct kw_cli_doctor *doctor) {
     }
 }
 
-/* Reports the prefixes that Keyway would co-locate if it could, and others with many cross-slot operations. */
+/* Returns true if Keyway has advice for a row's prefix, or if its cross-slot operations are frequent or slow. */
+static bool is_notable_workload(const redisReply *row) {
+    enum { FREQUENT_PER_SECOND = 100, COSTLY_US = 6 * 1000 * 1000 }; /* a tenth of the minute that a row covers */
+    const char *state = kw_redis_map_string(row, "state");
+    if (strcmp(state, "colocated") == 0 || strcmp(state, "few-keys") == 0) return false;
+    return strcmp(state, "advised") == 0 || kw_redis_map_int(row, "per_second", 0) >= FREQUENT_PER_SECOND ||
+           kw_redis_map_int(row, "total_us", 0) >= COSTLY_US;
+}
+
+/* The costliest row comes first. It stays first when the findings are sorted by their text. */
 static void check_cross_slot(struct kw_cli_doctor *doctor) {
-    enum { FREQUENT_PER_SECOND = 100 };
+    const char *title = "The costliest cross-slot workload is ";
     redisReply *rows = kw_cli_advice_fetch(doctor->pool);
     KW_REDIS_FOREACH (row, rows) {
-        const char *state = kw_redis_map_string(row, "state");
-        bool is_frequent = kw_redis_map_int(row, "per_second", 0) >= FREQUENT_PER_SECOND;
-        if (strcmp(state, "advised") != 0 && (!is_frequent || strcmp(state, "colocated") == 0)) continue;
+        if (!is_notable_workload(row)) continue;
         struct kw_str text = {0};
+        kw_str_append_text(&text, title);
+        title = "Workload ";
         kw_cli_advice_summarize(row, &text);
         kw_cli_doctor_add(doctor, KW_FAULT_CROSS_SLOT, text.data, NULL, kw_redis_map_string(row, "fix"));
         kw_str_deinit(&text);

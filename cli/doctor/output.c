@@ -127,8 +127,8 @@ static const struct fault_texts {
                             "If that host fails, the shard is unavailable. Add a replica on another host."},
     [KW_FAULT_CROSS_SLOT] =
         {"cross-slot", "", "",
-         "An operation on several slots is many times slower than on one. A key family puts related "
-         "keys in one slot, without a change to the application."},
+         "An operation on several slots is many times slower than on one. Run `keyway-cli advice` to list all "
+         "such workloads."},
     [KW_FAULT_EVICTS] = {"evicts", "may evict keys", "may evict keys",
                          "Eviction is fine for a cache, but it can also delete queues, locks and rate limit counters."},
     [KW_FAULT_NO_LIMIT] = {"no-maxmemory", "has no 'maxmemory' limit", "have no 'maxmemory' limit",

@@ -2,6 +2,7 @@
 #include "cli/inspect/advice.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #include "cli/command/command.h"
 #include "cli/connect/link.h"
@@ -45,7 +46,10 @@ void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy
             kw_cli_json_append(&text, kw_cli_json_value(example)); /* names may have any bytes */
         }
         kw_cli_paragraph_print(out, "- ", kw_arg_of(text.data));
-        if (fix[0] != '\0') kw_str_printf(out, "    %s%s%s\n", fix, proxy ? " --proxy " : "", proxy ? proxy : "");
+        if (proxy && kw_starts_with(fix, strlen(fix), "keyway-cli "))
+            kw_str_printf(out, "    %s --proxy %s\n", fix, proxy);
+        else if (fix[0] != '\0')
+            kw_str_printf(out, "    %s\n", fix);
         kw_str_deinit(&text);
     }
 }

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cluster/slot.h"
 
 enum {
     RING_SIZE = 4096,
@@ -17,6 +18,8 @@ enum {
     RATE_MS = 5 * 1000,
     QUEUE_AGE_MS = 3000, /* a queue that is used only briefly is not worth a scan */
     QUEUE_MEMORY_MS = 600 * 1000,
+    SLOT_MOVE_MS = 10 * 1000, /* slots that can move have usually done so by then */
+    LATEST_MS = 2000,         /* these samples show where the slots are now */
     SAMPLES_MIN = 24,
     SAMPLES_MAX = 256,      /* the latest ones decide about a prefix */
     FEW_KEYS_MAX = 32,      /* a Laravel queue has 4 */
@@ -28,7 +31,7 @@ enum {
 struct entry {
     struct kw_sample sample;
     struct kw_arg prefix;         /* points into the sample */
-    bool has_id;                  /* all keys also share the segment after `prefix`, which has a digit */
+    bool has_row;                 /* during an update: it counts in the row of a shorter prefix */
     struct kw_queue_state *queue; /* or NULL */
     uint64_t at_ms;
 };
@@ -43,7 +46,7 @@ struct kw_learner {
     /* During an update. */
     const struct kw_learner_policy *policy;
     uint64_t now_ms;
-    const struct entry *others[RING_SIZE];
+    struct entry *others[RING_SIZE];
     uint32_t hashes[SAMPLES_MAX * KW_SAMPLE_KEYS];
 };
 
@@ -54,10 +57,13 @@ static const struct {
     [KW_VERDICT_OBSERVING] = {"observing", "Keyway needs more samples."},
     [KW_VERDICT_MOVE] = {"moving", "Keyway is creating a key family for this queue."},
     [KW_VERDICT_COLOCATED] = {"colocated", "A key family keeps these keys together. Only operations that also use other keys are still cross-slot."},
-    [KW_VERDICT_NO_PREFIX] = {"distributed", "The keys have no common prefix. The metadata service migrates slots that keep being used together. A numbered database avoids the overhead, as does a pipeline without MULTI (in redis-py, pass transaction=False)."},
-    [KW_VERDICT_FEW_KEYS] = {"few-keys", "The operations use a few fixed keys. The metadata service migrates their slots to one shard, so they need no family."},
+    [KW_VERDICT_NO_PREFIX] = {"distributed", "The keys have no common prefix, so no family helps. A numbered database avoids the overhead if they all fit on one shard, as does a pipeline without MULTI (in redis-py, pass transaction=False). Otherwise, nothing helps."},
+    [KW_VERDICT_FEW_KEYS] = {"few-keys", "The slots that these operations mostly use are on one shard, and the metadata service keeps busy ones together. They need no family."},
+    [KW_VERDICT_AWAITS_SLOTS] = {"observing", "The operations use a few fixed keys on different shards. The metadata service migrates their slots to one shard if it can. Check again in 10 seconds."},
+    [KW_VERDICT_STILL_APART] = {"advised", "The operations use a few fixed keys, which are still on different shards. Keyway does not migrate slots that are large or rarely used. Create the family only if all keys with this prefix will always fit on one shard."},
+    [KW_VERDICT_NEEDS_DATABASE] = {"advised", NULL},
     [KW_VERDICT_SHARED_KEYS] = {"advised", "The operations share some keys, so one slot would be faster. Create the family only if all keys with this prefix will always fit on one shard."},
-    [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel. If they are pipelines that need not be atomic, send them without MULTI (in redis-py, pass transaction=False)."},
+    [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel, and neither a family nor a slot move helps. If they are pipelines that need not be atomic, send them without MULTI (in redis-py, pass transaction=False)."},
     [KW_VERDICT_MANY_GROUPS] = {"advised", "The keys form many small groups. Each can have its own slot."},
     [KW_VERDICT_DENIED] = {"denied", "The prefix is listed in 'family-learning-deny'."},
     [KW_VERDICT_DELETED] = {"denied", "An operator has deleted a family for these keys."},
@@ -94,12 +100,15 @@ static void add_totals(const struct kw_learner *learner, struct kw_prefix_row *r
     row->recent += learner->now_ms - entry->at_ms < RATE_MS ? sample->weight : 0;
 }
 
-/* Keeps the busiest rows, in order. */
+static bool costs_more(const struct kw_prefix_row *row, const struct kw_prefix_row *other) {
+    return row->us == other->us ? row->operations > other->operations : row->us > other->us;
+}
+
+/* Keeps the costliest rows, in order. */
 static void insert_row(struct kw_learner *learner, const struct kw_prefix_row *row) {
-    if (learner->row_count == ROWS_MAX && row->operations <= learner->rows[ROWS_MAX - 1].operations) return;
+    if (learner->row_count == ROWS_MAX && !costs_more(row, &learner->rows[ROWS_MAX - 1])) return;
     size_t at = learner->row_count < ROWS_MAX ? learner->row_count++ : ROWS_MAX - 1;
-    for (; at > 0 && learner->rows[at - 1].operations < row->operations; at--)
-        learner->rows[at] = learner->rows[at - 1];
+    for (; at > 0 && costs_more(row, &learner->rows[at - 1]); at--) learner->rows[at] = learner->rows[at - 1];
     learner->rows[at] = *row;
 }
 
@@ -307,49 +316,182 @@ static void add_queues(struct kw_learner *learner) {
 
 /* ---- Other prefixes */
 
-/* Sorts by prefix, and then by age. */
+static int compare_prefixes(struct kw_arg one, struct kw_arg other) {
+    if (one.len != other.len) return one.len < other.len ? -1 : 1;
+    return memcmp(one.data, other.data, one.len);
+}
+
+/* Sorts by prefix, with the shortest first, and then by age. */
 static int by_prefix(const void *a, const void *b) {
     const struct entry *one = *(const struct entry *const *)a, *other = *(const struct entry *const *)b;
-    if (one->prefix.len != other->prefix.len) return one->prefix.len < other->prefix.len ? -1 : 1;
-    int order = memcmp(one->prefix.data, other->prefix.data, one->prefix.len);
+    int order = compare_prefixes(one->prefix, other->prefix);
     return order ? order : (one->at_ms < other->at_ms) - (one->at_ms > other->at_ms);
 }
 
-static void cut_at_id(struct entry *entry) {
-    for (size_t at = 0, colon = 0; at < entry->prefix.len; at++) {
-        if (entry->prefix.data[at] == ':') colon = at;
-        if (colon == 0 || entry->prefix.data[at] < '0' || entry->prefix.data[at] > '9') continue;
-        entry->prefix.len = colon;
-        entry->has_id = true;
+/* Returns the entry's prefix without its last segment. */
+static struct kw_arg parent_of(const struct entry *entry) {
+    const char *colon = memrchr(entry->prefix.data, ':', entry->prefix.len);
+    return (struct kw_arg){entry->prefix.data, colon ? (size_t)(colon - entry->prefix.data) : 0};
+}
+
+static int by_parent(const void *a, const void *b) {
+    int order =
+        compare_prefixes(parent_of(*(const struct entry *const *)a), parent_of(*(const struct entry *const *)b));
+    return order ? order : by_prefix(a, b);
+}
+
+/* A later segment that has a digit is an ID. */
+static struct kw_arg cut_at_id(struct kw_arg prefix) {
+    for (size_t at = 0, colon = 0; at < prefix.len; at++) {
+        if (prefix.data[at] == ':') colon = at;
+        if (colon > 0 && prefix.data[at] >= '0' && prefix.data[at] <= '9') prefix.len = colon;
+    }
+    return prefix;
+}
+
+/* So is a last segment that has many values, such as a user's name. */
+static void cut_at_names(struct entry **entries, size_t count) {
+    qsort((void *)entries, count, sizeof(struct entry *), by_parent);
+    for (size_t first = 0, end; first < count; first = end) {
+        struct kw_arg parent = parent_of(entries[first]);
+        size_t values = 1;
+        for (end = first + 1; end < count && kw_arg_same(parent_of(entries[end]), parent); end++)
+            values += !kw_arg_same(entries[end]->prefix, entries[end - 1]->prefix);
+        if (parent.len == 0 || values < GROUP_MEMBERS_MIN) continue;
+        for (size_t i = first; i < end; i++) entries[i]->prefix.len = parent.len;
     }
 }
 
-/* Decides by how often the latest operations use each key. */
-static enum kw_verdict judge_keys(struct kw_learner *learner, const struct entry **entries, size_t samples) {
-    size_t count = 0, keys = 0, shared = 0, within_id = 0;
-    if (entries[0]->prefix.len == 0) return KW_VERDICT_NO_PREFIX;
-    if (samples < SAMPLES_MIN) return KW_VERDICT_OBSERVING;
-    if (samples > SAMPLES_MAX) samples = SAMPLES_MAX;
-    for (size_t i = 0; i < samples; i++) {
+/* Returns true if PREFIX:{*}:* gives all keys the same tag. No pattern matches both user:7 and user:7:cart. */
+static bool stays_within_id(const struct entry *entry) {
+    const struct kw_sample *sample = &entry->sample;
+    size_t id = entry->prefix.len + 1, end = id;
+    while (end < sample->common && end < sample->name_lens[0] && sample->names[0][end] != ':') end++;
+    return entry->prefix.len > 0 && end > id && end < sample->common;
+}
+
+static unsigned current_slot(const struct kw_families *families, const struct kw_sample *sample, int key) {
+    char stored[KW_SAMPLE_NAME_MAX + KW_PATTERN_GROWTH];
+    return kw_slot_of_key(stored, kw_families_store(families, sample->names[key], sample->name_lens[key], stored));
+}
+
+static bool has_operators_family(const struct kw_families *families, const struct kw_sample *sample, int key) {
+    int index;
+    (void)kw_families_find(families, sample->names[key], sample->name_lens[key], &index);
+    return index >= 0 && !kw_families_learned(families, (size_t)index);
+}
+
+/* What the latest operations of a prefix have in common. */
+struct workload {
+    size_t samples; /* the next fields count some of them */
+    size_t within_id, computed, keyless, with_arguments;
+    size_t in_family, cured; /* an operator's family has a key, and has since put the keys in one slot */
+    bool has_few_keys, has_shared_keys, spans_shards, is_new;
+};
+
+static bool is_common(size_t count, size_t samples) {
+    return count * 100 >= samples * SHARED_PERCENT;
+}
+
+static void count_keys(struct kw_learner *learner, struct entry *const *entries, struct workload *workload) {
+    size_t count = 0, keys = 0, shared = 0;
+    for (size_t i = 0; i < workload->samples; i++) {
         const struct kw_sample *sample = &entries[i]->sample;
         memcpy(learner->hashes + count, sample->hashes, sample->key_count * sizeof(*sample->hashes));
         count += sample->key_count;
-        /* No pattern matches both user:7 and user:7:cart. */
-        within_id += entries[i]->has_id && sample->shortest > kw_sample_prefix(sample).len;
     }
     qsort(learner->hashes, count, sizeof(*learner->hashes), kw_compare_unsigned);
     for (size_t first = 0, end = 0; first < count; first = end, keys++) {
         while (end < count && learner->hashes[end] == learner->hashes[first]) end++;
-        shared += (end - first) * 100 >= samples * SHARED_PERCENT;
+        shared += is_common(end - first, workload->samples);
     }
-    bool are_few = keys <= FEW_KEYS_MAX && keys * 4 <= count;
-    if (are_few && learner->policy->moves_slots) return KW_VERDICT_FEW_KEYS;
-    if (within_id > samples / 2) return KW_VERDICT_MANY_GROUPS;
-    return are_few || shared >= 2 ? KW_VERDICT_SHARED_KEYS : KW_VERDICT_PARALLEL;
+    workload->has_few_keys = keys <= FEW_KEYS_MAX && keys * 4 <= count;
+    workload->has_shared_keys = workload->has_few_keys || shared >= 2;
 }
 
-static void add_row(struct kw_learner *learner, const struct entry **entries, size_t samples) {
-    enum kw_verdict verdict = judge_keys(learner, entries, samples);
+static struct workload describe(struct kw_learner *learner, struct entry *const *entries, size_t samples) {
+    const struct kw_families *families = learner->policy->families;
+    struct workload workload = {.samples = samples < SAMPLES_MAX ? samples : SAMPLES_MAX,
+                                .is_new = learner->now_ms - entries[samples - 1]->at_ms < SLOT_MOVE_MS};
+    size_t latest = 0, spanning = 0;
+    for (size_t i = 0; i < workload.samples; i++) {
+        const struct kw_sample *sample = &entries[i]->sample;
+        workload.within_id += stays_within_id(entries[i]);
+        workload.computed += (sample->traits & KW_SAMPLE_COMPUTES_KEYS) != 0;
+        workload.keyless += (sample->traits & KW_SAMPLE_DECLARES_NO_KEY) != 0;
+        workload.with_arguments += (sample->traits & KW_SAMPLE_HAS_ARGUMENTS) != 0;
+        if (has_operators_family(families, sample, 0) || has_operators_family(families, sample, 2)) {
+            workload.in_family++;
+            workload.cured += current_slot(families, sample, 0) == current_slot(families, sample, 2);
+        }
+        if (entries[0]->at_ms - entries[i]->at_ms >= LATEST_MS) continue;
+        latest++;
+        spanning += (sample->traits & KW_SAMPLE_SPANS_SHARDS) != 0;
+    }
+    workload.spans_shards = is_common(spanning, latest);
+    count_keys(learner, entries, &workload);
+    return workload;
+}
+
+/* Returns why the scripts would still need a transaction if all of their keys were in one slot, or NULL. */
+static const char *script_obstacle(const struct workload *workload) {
+    if (is_common(workload->keyless, workload->samples)) return "The scripts declare no key";
+    return is_common(workload->with_arguments, workload->samples) ? "The scripts pass other values in KEYS" : NULL;
+}
+
+/* Returns why a new family would not work, or NULL. The first family that matches a key applies. */
+static const char *family_obstacle(const struct kw_families *families, const struct workload *workload,
+                                   struct kw_arg prefix) {
+    if (script_obstacle(workload)) return script_obstacle(workload);
+    if (prefix.len == 0) return "The keys have no common prefix";
+    bool is_taken = is_common(workload->in_family, workload->samples) || kw_families_index(families, prefix) >= 0;
+    return is_taken ? "Another family has these keys or this name" : NULL;
+}
+
+/* Decides whether the keys belong in one slot. Slots migrate only for declared keys (proxy/txn/slot_affinity.c). */
+static enum kw_verdict judge_keys(const struct workload *workload, bool has_prefix, bool moves_slots) {
+    size_t samples = workload->samples;
+    if (!script_obstacle(workload) && workload->cured > samples / 2) return KW_VERDICT_COLOCATED;
+    if (samples < SAMPLES_MIN) return has_prefix ? KW_VERDICT_OBSERVING : KW_VERDICT_NO_PREFIX;
+    if (script_obstacle(workload)) return KW_VERDICT_NEEDS_DATABASE;
+    /* The row without a prefix mixes applications, so their fixed keys appear among others. */
+    bool has_fixed_keys = has_prefix ? workload->has_few_keys : workload->has_shared_keys;
+    bool may_move = moves_slots && has_fixed_keys && !is_common(workload->computed, samples);
+    if (may_move && !workload->spans_shards) return KW_VERDICT_FEW_KEYS;
+    if (may_move && workload->is_new) return KW_VERDICT_AWAITS_SLOTS;
+    if (workload->within_id > samples / 2) return KW_VERDICT_MANY_GROUPS;
+    if (workload->has_shared_keys) return may_move ? KW_VERDICT_STILL_APART : KW_VERDICT_SHARED_KEYS;
+    return has_prefix ? KW_VERDICT_PARALLEL : KW_VERDICT_NO_PREFIX;
+}
+
+static void advise_database(struct kw_prefix_row *row, const char *obstacle) {
+    row->verdict = KW_VERDICT_NEEDS_DATABASE;
+    snprintf(row->reason, sizeof(row->reason),
+             "%s, so a family is not enough. If the data fits on one shard, have the application select an unused "
+             "numbered database (see `keyway-cli databases`), as in redis://HOST:PORT/3. Existing keys do not move, so "
+             "drain or copy them. Otherwise, nothing helps.",
+             obstacle);
+    snprintf(row->fix, sizeof(row->fix), "SELECT 3");
+}
+
+/*
+ * Adds the operations under longer prefixes to the row. If jobs:mail:* got a family of its own next to that of jobs:*,
+ * the operations on both would still span two slots.
+ */
+static void absorb_nested(const struct kw_learner *learner, struct kw_prefix_row *row, struct kw_arg prefix,
+                          struct entry *const *entries, size_t count) {
+    for (size_t i = 0; i < count && prefix.len > 0; i++) {
+        struct kw_arg longer = entries[i]->prefix;
+        if (longer.len <= prefix.len || longer.data[prefix.len] != ':' || !kw_arg_overlaps(longer, prefix)) continue;
+        add_totals(learner, row, entries[i]);
+        entries[i]->has_row = true;
+    }
+}
+
+/* The first `samples` of the `count` entries have the row's prefix. */
+static void add_row(struct kw_learner *learner, struct entry *const *entries, size_t samples, size_t count) {
+    const struct kw_learner_policy *policy = learner->policy;
+    struct workload workload = describe(learner, entries, samples);
     struct kw_arg prefix = entries[0]->prefix;
     struct kw_prefix_row row = {0};
     const char *rest = prefix.len ? ":*" : "*";
@@ -359,20 +501,44 @@ static void add_row(struct kw_learner *learner, const struct entry **entries, si
         if (entries[i]->sample.shortest == prefix.len) rest = "*"; /* the prefix is a key too */
     }
     snprintf(row.keys, sizeof(row.keys), "%.*s%s", len, prefix.data, rest);
-    int family = kw_families_index(learner->policy->families, prefix);
-    if (family >= 0 && !kw_families_learned(learner->policy->families, (size_t)family) &&
-        kw_families_classify(learner->policy->families, row.example.names[0], row.example.name_lens[0]) ==
-            KW_FAMILY_TAGGED)
-        verdict = KW_VERDICT_COLOCATED;
-    bool needs_help = verdict == KW_VERDICT_OBSERVING && !learner->policy->moves_slots; /* and may be getting errors */
-    if (verdict == KW_VERDICT_MANY_GROUPS || (needs_help && entries[0]->has_id))
+
+    enum kw_verdict verdict = judge_keys(&workload, prefix.len > 0, policy->moves_slots);
+    bool needs_help = verdict == KW_VERDICT_OBSERVING && !policy->moves_slots; /* and may be getting errors */
+    bool is_advised = needs_help || strcmp(verdicts[verdict].state, "advised") == 0;
+    const char *obstacle = family_obstacle(policy->families, &workload, prefix);
+    if (!is_advised) {
+        explain(&row, verdict, NULL);
+    } else if (obstacle) {
+        advise_database(&row, obstacle);
+    } else if (workload.within_id > workload.samples / 2) {
+        explain(&row, verdict, NULL);
         snprintf(row.fix, sizeof(row.fix), "keyway-cli families set %.*s '%.*s:{*}:*'", len, prefix.data, len,
                  prefix.data);
-    else if (verdict == KW_VERDICT_SHARED_KEYS || needs_help)
+    } else {
+        explain(&row, verdict, NULL);
         snprintf(row.fix, sizeof(row.fix), "keyway-cli families set %.*s '{%.*s}%s'", len, prefix.data, len,
                  prefix.data, rest);
-    explain(&row, verdict, NULL);
+    }
+    if (is_advised) absorb_nested(learner, &row, prefix, entries + samples, count - samples);
     insert_row(learner, &row);
+}
+
+static void add_other_prefixes(struct kw_learner *learner) {
+    struct entry **others = learner->others;
+    size_t count = 0;
+    for (struct entry *entry = learner->ring; entry < learner->ring + RING_SIZE; entry++) {
+        if (!entry->sample.weight || entry->queue || learner->now_ms - entry->at_ms >= HISTORY_MS) continue;
+        entry->prefix = cut_at_id(kw_sample_prefix(&entry->sample));
+        entry->has_row = false;
+        others[count++] = entry;
+    }
+    cut_at_names(others, count);
+    qsort((void *)others, count, sizeof(struct entry *), by_prefix);
+    for (size_t first = 0, end = 0; first < count; first = end) {
+        while (end < count && kw_arg_same(others[end]->prefix, others[first]->prefix)) end++;
+        if (others[first]->has_row || find_by_prefix(learner, &others[first]->sample)) continue;
+        add_row(learner, others + first, end - first, count - first);
+    }
 }
 
 void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, const struct kw_learner_policy *policy,
@@ -385,25 +551,12 @@ void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, c
     for (size_t at = 0; at < fresh.len; at += sizeof(struct kw_sample)) {
         struct entry *entry = &learner->ring[learner->added++ % RING_SIZE];
         memcpy(&entry->sample, fresh.data + at, sizeof(entry->sample));
-        entry->prefix = kw_sample_prefix(&entry->sample);
         entry->queue = find_queue(learner, &entry->sample);
-        entry->has_id = false;
-        cut_at_id(entry);
         entry->at_ms = now_ms;
     }
     kw_str_deinit(&fresh);
     add_queues(learner);
-
-    const struct entry **others = learner->others;
-    size_t count = 0;
-    for (const struct entry *entry = learner->ring; entry < learner->ring + RING_SIZE; entry++) {
-        if (entry->sample.weight && !entry->queue && now_ms - entry->at_ms < HISTORY_MS) others[count++] = entry;
-    }
-    qsort((void *)others, count, sizeof(struct entry *), by_prefix);
-    for (size_t first = 0, end = 0; first < count; first = end) {
-        while (end < count && kw_arg_same(others[end]->prefix, others[first]->prefix)) end++;
-        if (!find_by_prefix(learner, &others[first]->sample)) add_row(learner, others + first, end - first);
-    }
+    add_other_prefixes(learner);
     learner->policy = NULL;
 }
 

@@ -21,8 +21,11 @@ enum kw_verdict {
     KW_VERDICT_MOVE, /* the caller should create the queue's family */
     KW_VERDICT_COLOCATED,
     KW_VERDICT_NO_PREFIX,
-    KW_VERDICT_FEW_KEYS,    /* moving their slots is enough */
-    KW_VERDICT_SHARED_KEYS, /* it may be the queue of an unknown library */
+    KW_VERDICT_FEW_KEYS,       /* their slots are on one shard, which is enough */
+    KW_VERDICT_AWAITS_SLOTS,   /* there are few keys, whose slots may still move */
+    KW_VERDICT_STILL_APART,    /* they have not moved */
+    KW_VERDICT_NEEDS_DATABASE, /* one slot would help, but no family can provide it */
+    KW_VERDICT_SHARED_KEYS,    /* it may be the queue of an unknown library */
     KW_VERDICT_PARALLEL,
     KW_VERDICT_MANY_GROUPS, /* each operation stays within one ID, such as a user's */
     KW_VERDICT_DENIED,      /* from here on, a queue that will not be learned soon */
@@ -49,7 +52,7 @@ struct kw_prefix_row {
     enum kw_verdict verdict;
     char keys[KW_QUEUE_PATTERN_SIZE];    /* a glob pattern */
     char reason[KW_LEARNER_REASON_SIZE]; /* sentences that explain the verdict */
-    char fix[KW_LEARNER_FIX_SIZE];       /* a shell command, or "" */
+    char fix[KW_LEARNER_FIX_SIZE];       /* a keyway-cli command, a SELECT for the application, or "" */
     struct kw_sample example;
     uint64_t operations, rejected, attempts, us; /* estimated totals */
     uint64_t recent;                             /* operations in the last few seconds */
@@ -96,7 +99,7 @@ size_t kw_learner_find_evictable(const struct kw_learner *learner, const struct 
 enum kw_verdict kw_learner_check(const struct kw_learner_policy *policy, const struct kw_queue *queue,
                                  struct kw_prefix_row *row);
 
-/* Returns a row, which is borrowed until the next update, or NULL after the last one. The busiest come first. */
+/* Returns a row, which is borrowed until the next update, or NULL after the last one. The costliest come first. */
 const struct kw_prefix_row *kw_learner_row(const struct kw_learner *learner, size_t index);
 
 /* Appends the reply to KEYWAY ADVICE: one map per row. */

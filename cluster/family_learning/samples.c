@@ -37,7 +37,8 @@ struct kw_arg kw_sample_prefix(const struct kw_sample *sample) {
     const char *name = sample->names[0];
     size_t len = 0, at = 0;
     for (; at < sample->common && at < KW_SAMPLE_PREFIX_MAX; at++) {
-        bool is_plain = isalnum((unsigned char)name[at]) || (at > 0 && name[at] && strchr("-_.:/@", name[at]));
+        bool is_plain =
+            isalnum((unsigned char)name[at]) || (name[at] && strchr(at > 0 ? "_./@+-:=," : "_./@+", name[at]));
         if (!is_plain) break;
         if (name[at] == ':') len = at;
     }

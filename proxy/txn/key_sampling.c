@@ -105,8 +105,7 @@ static void select_keys(struct selection *selection, const struct kw_txn_program
     for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
         declares_key |= key->declared;
-        if (key->name.len == 0) continue; /* libraries pass "" for unused keys */
-        if (kw_namespace_is_internal(key->name.data, key->name.len)) continue;
+        if (key->name.len == 0 || kw_namespace_is_internal(key->name.data, key->name.len)) continue;
         if (key->declared && is_argument(program, summary, key->name))
             selection->traits |= KW_SAMPLE_HAS_ARGUMENTS;
         else
@@ -131,6 +130,9 @@ bool kw_advice_sample(struct kw_server *server, const struct kw_txn_program *pro
     select_keys(&selection, program, summary);
     bool spans_slots = selection.other.data || selection.traits & KW_SAMPLE_HAS_ARGUMENTS;
     if (selection.count == 0 || !spans_slots) return false;
+    /* Libraries pass "" for an optional key. It has a slot too, and no family can cover it. */
+    if (program->source_count > 0 && kw_txn_program_find_key(program, kw_arg_of("")))
+        selection.traits |= KW_SAMPLE_HAS_ARGUMENTS;
 
     char buffers[KW_SAMPLE_KEYS][NAME_MAX_BYTES];
     for (size_t i = 0; i < selection.count; i++) selection.names[i] = restore_name(selection.names[i], buffers[i]);

@@ -196,7 +196,7 @@ export function crossSlot(model) {
     ["Per second", "number", (row) => amount(row.per_second)],
     ["Average", "number wide", (row) => micros(row.total_us ? row.total_us / row.commands : NaN)],
     ["State", "", (row) => state(tones[row.state] ?? "muted", row.state)],
-    ["Details", "fill wrap", (row) => [row.reason, row.fix && [" To co-locate the keys, run ", literal(row.fix)]]]);
+    ["Details", "fill wrap", (row) => [row.reason, row.fix && [" To co-locate the keys, use ", literal(row.fix)]]]);
 }
 
 function hot(rows, name, barClasses) {

@@ -18,6 +18,7 @@ static struct kw_learner_policy policy;
 static struct kw_families *families;
 static uint64_t now_ms;
 static unsigned seed, next_id, population, skew;
+static uint8_t traits;      /* of each new sample */
 static char proposed[4096]; /* every prefix that was ever proposed, each followed by a space */
 
 static void set_families(const char *lines) {
@@ -35,12 +36,13 @@ static int start_over(void **state KW_UNUSED) {
     proposed[0] = '\0';
     population = 1;
     skew = 0;
+    traits = 0;
     return 0;
 }
 
 /* Returns a sample of the space-separated keys. A + stands for a space in a name. */
 static struct kw_sample sample_of(char *keys) {
-    struct kw_sample sample = {.weight = 1, .attempts = 1, .us = 1000};
+    struct kw_sample sample = {.weight = 1, .attempts = 1, .us = 1000, .traits = traits};
     struct kw_arg names[KW_SAMPLE_KEYS];
     size_t count = 0;
     for (char *key = keys; *key; key += strspn(key, " ")) {
@@ -329,7 +331,7 @@ static void test_each_prefix_gets_one_stable_answer(void **state) {
         {bank_with_ledger, "bank:*", KW_VERDICT_PARALLEL, ""},
         {laravel, "queues:default*", KW_VERDICT_FEW_KEYS, ""},
         {unknown_queue, "work:*", KW_VERDICT_SHARED_KEYS, "keyway-cli families set work '{work}:*'"},
-        {celery, "*", KW_VERDICT_NO_PREFIX, ""},
+        {celery, "*", KW_VERDICT_FEW_KEYS, ""},
         {rq, "rq:*", KW_VERDICT_MOVE, ""},
     };
     for (size_t i = 0; i < 2 * KW_ARRAY_LEN(cases); i++) {
@@ -342,6 +344,65 @@ static void test_each_prefix_gets_one_stable_answer(void **state) {
             assert_null(kw_learner_row(learner, 1));
         }
     }
+}
+
+static void board(void) {
+    use("chess:board chess:played");
+}
+
+static void nested_queue(void) {
+    unknown_queue();
+    use("work:mail:ready work:mail:running work:mail:%u", next_id);
+}
+
+static void limiter_by_name(void) {
+    char first = (char)('a' + pick() % 26), second = (char)('a' + pick() % 26);
+    use("@a/limit:%c%c:7 @a/limit:%c%c:8", first, second, first, second);
+}
+
+static void unrelated_keys(void) {
+    use("a%u b%u", pick(), pick());
+}
+
+static void test_advice_is_a_remedy_that_can_work(void **state) {
+    static const char *const one_slot = "keyway-cli families set chess '{chess}:*'", *const database = "SELECT 3";
+    const struct {
+        void (*workload)(void);
+        const char *families, *keys, *fix;
+        enum kw_verdict verdict;
+        uint8_t traits;
+    } cases[] = {
+        {board, "", "chess:*", "", KW_VERDICT_FEW_KEYS, 0},
+        {board, "", "chess:*", one_slot, KW_VERDICT_STILL_APART, KW_SAMPLE_SPANS_SHARDS},
+        {board, "", "chess:*", one_slot, KW_VERDICT_SHARED_KEYS, KW_SAMPLE_COMPUTES_KEYS},
+        {board, "", "chess:*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_DECLARES_NO_KEY},
+        {board, "game {chess}:*", "chess:*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_HAS_ARGUMENTS},
+        {board, "game {chess}:*", "chess:*", "", KW_VERDICT_COLOCATED, KW_SAMPLE_SPANS_SHARDS},
+        {board, "game chess:{*}", "chess:*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_SPANS_SHARDS},
+        {celery, "", "*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_SPANS_SHARDS},
+        {unrelated_keys, "", "*", "", KW_VERDICT_NO_PREFIX, KW_SAMPLE_SPANS_SHARDS},
+        {nested_queue, "", "work:*", "keyway-cli families set work '{work}:*'", KW_VERDICT_SHARED_KEYS, 0},
+        {limiter_by_name, "", "@a/limit:*", "keyway-cli families set @a/limit '@a/limit:{*}:*'", KW_VERDICT_MANY_GROUPS,
+         0},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        start_over(state);
+        set_families(cases[i].families);
+        population = 1000;
+        traits = cases[i].traits;
+        run(cases[i].workload, 50, 12);
+        assert_string_equal(assert_first_row(cases[i].keys, cases[i].verdict)->fix, cases[i].fix);
+        assert_null(kw_learner_row(learner, 1));
+    }
+}
+
+static void test_advice_waits_for_a_slot_move(void **state KW_UNUSED) {
+    traits = KW_SAMPLE_SPANS_SHARDS;
+    run(board, 10, 9);
+    assert_first_row("chess:*", KW_VERDICT_AWAITS_SLOTS);
+    traits = 0;
+    run(board, 10, 2);
+    assert_first_row("chess:*", KW_VERDICT_FEW_KEYS);
 }
 
 static void test_rows_have_the_totals_of_the_last_minute(void **state KW_UNUSED) {
@@ -415,6 +476,7 @@ static void test_prefixes(void **state KW_UNUSED) {
         {"a:{b}:c", "a:{b}:d", "", "a"},
         {"a'b:c", "a'b:d", "", ""},
         {"-a:b", "-a:c", "", ""},
+        {"@a/b:c", "@a/b:d", "", "@a/b"},
         {"ab", "ac", "", ""},
         {"a:", "a:b", "", "a"},
     };
@@ -473,6 +535,8 @@ int main(void) {
         cmocka_unit_test_setup(test_the_queues_of_a_flow_take_the_lower_tag, start_over),
         cmocka_unit_test_setup(test_other_workloads_are_never_moved, start_over),
         cmocka_unit_test_setup(test_each_prefix_gets_one_stable_answer, start_over),
+        cmocka_unit_test_setup(test_advice_is_a_remedy_that_can_work, start_over),
+        cmocka_unit_test_setup(test_advice_waits_for_a_slot_move, start_over),
         cmocka_unit_test_setup(test_rows_have_the_totals_of_the_last_minute, start_over),
         cmocka_unit_test_setup(test_a_busy_application_does_not_hide_a_slow_queue, start_over),
         cmocka_unit_test_setup(test_guards, start_over),
