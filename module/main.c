@@ -40,7 +40,7 @@
 enum { API_VERSION = 1 };
 
 /* The server calls this before and after each sleep. */
-static void on_loop(bool after_sleep) {
+static void on_loop(rm_context *context, bool after_sleep) {
     kw_filter_settle();
     kw_handover_tick(false);
     kw_startup_allow_replay();
@@ -50,9 +50,10 @@ static void on_loop(bool after_sleep) {
         kw_pause_on_loop();
         kw_filter_on_loop();
     }
+    bool has_all_locks = kw_steps_run_guard(context, false);
     kw_stall_on_loop(after_sleep);
     kw_output_delay_on_loop(after_sleep);
-    kw_locks_verify();
+    if (has_all_locks) kw_locks_verify();
     kw_channels_tick();
     kw_families_on_loop();
     (void)kw_catalog_load(); /* each step reports a failure */
@@ -85,11 +86,12 @@ static void review_safety_steps(void) {
     if (kw_safety_has_failed(KW_SAFETY_IDENTITY)) kw_identity_invalidate();
 }
 
-static void on_timer(void) {
+static void on_timer(rm_context *context) {
     review_safety_steps();
     kw_handover_tick(true);
     kw_lease_on_cron();
     kw_steps_on_cron();
+    (void)kw_steps_run_guard(context, true);
     kw_databases_tick();
     kw_followed_tick();
     recheck_keys(false);
@@ -105,13 +107,14 @@ static void start_term(void) {
     kw_identity_invalidate();
 }
 
-static void on_role_change(void) {
+static void on_role_change(rm_context *context) {
     kw_lease_on_role_change();
     kw_handover_reset();
     start_term();
     kw_atomic_on_role_change();
     kw_imports_revoke();
     kw_channels_on_role_change();
+    kw_steps_review_guard(context);
 }
 
 static void on_loading(uint64_t phase) {
@@ -132,14 +135,17 @@ static void on_disconnect(const rm_client_info *client) {
     kw_channels_forget_client(client->id);
 }
 
-static void on_server_event(rm_context *context KW_UNUSED, rm_event event, uint64_t phase, void *data) {
+static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
     switch (event.id) {
-    case RM_EVENT_LOOP: on_loop(phase == RM_LOOP_AFTER_SLEEP); break;
-    case RM_EVENT_CRON: on_timer(); break;
-    case RM_EVENT_ROLE: on_role_change(); break;
+    case RM_EVENT_LOOP: on_loop(context, phase == RM_LOOP_AFTER_SLEEP); break;
+    case RM_EVENT_CRON: on_timer(context); break;
+    case RM_EVENT_ROLE: on_role_change(context); break;
     case RM_EVENT_PRIMARY_LINK: kw_lease_on_primary_link(phase == RM_LINK_UP); break;
     case RM_EVENT_LOADING: on_loading(phase); break;
-    case RM_EVENT_FLUSH: recheck_keys(true); break;
+    case RM_EVENT_FLUSH:
+        kw_steps_on_flush();
+        recheck_keys(true);
+        break;
     case RM_EVENT_MODULE: kw_catalog_forget(); break;
     case RM_EVENT_CLIENT:
         if (phase == RM_CLIENT_DISCONNECTED) on_disconnect(data);
@@ -147,6 +153,7 @@ static void on_server_event(rm_context *context KW_UNUSED, rm_event event, uint6
     case RM_EVENT_CONFIG:
         kw_identity_invalidate();
         kw_locks_on_config_change();
+        kw_steps_review_guard(context);
         break;
     case RM_EVENT_SHUTDOWN: kw_lease_on_shutdown(); break;
     default: break;
@@ -171,6 +178,7 @@ static void print_info(rm_info_context *info, int for_crash_report) {
 
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
     if (type == RM_ON_EVICTED) kw_parts_on_eviction(kw_text_of(key));
+    if (kw_steps_on_key_event(context, type, event, kw_text_of(key))) return RM_OK; /* its slot stays locked */
     return kw_locks_on_key_event(context, type, event, key);
 }
 

@@ -58,7 +58,7 @@ if(KEYWAY_TESTS)
   set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
   set_tests_properties(${long_tests} PROPERTIES COST 100)
   foreach(name txn/steps txn/crash_parking txn/hops txn/script_replay txn/loop_prefetch txn/cross_slot_commands txn/cross_slot_copies
-      txn/point_commands txn/predictions txn/merged_scripts
+      txn/point_commands txn/predictions txn/merged_scripts txn/eviction_guard
       txn/database_commands txn/key_copies txn/large_values parts/apply parts/collections parts/read parts/sequences parts/streams
       lib/text lib/arena lib/resp lib/slots)
     target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/${name}.c)

@@ -13,8 +13,9 @@
 
 const char *kw_txn_lock_failure(enum kw_txn_status status) {
     return status == KW_STATUS_EVICTING
-               ? "A node is close to 'maxmemory' and could evict the locks. Add memory, choose a "
-                 "volatile-* eviction policy, or give the keys a common hash tag."
+               ? "A node is close to 'maxmemory' and could evict the locks. Its policy is allkeys-random, or the "
+                 "request reads too much data. Add memory, choose a volatile-* eviction policy, or give the keys a "
+                 "common hash tag."
                : "This request may use keys in several slots, which requires the Keyway module on every node. Nothing "
                  "was changed. Add 'loadmodule' for keyway.so to the nodes, or give the keys a common hash tag.";
 }

@@ -218,6 +218,8 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, ListPush, rm_key *, int, rm_string *)                                                                       \
     X(rm_string *, ListPop, rm_key *, int)                                                                             \
     X(int, StringTruncate, rm_key *, size_t)                                                                           \
+    X(int, SetLRU, rm_key *, long long)                                                                                \
+    X(int, SetLFU, rm_key *, long long)                                                                                \
     X(char *, StringDMA, rm_key *, size_t *, int)                                                                      \
     /* Only Redis with atomic slot migration has the last group. */                                                    \
     X(int, ClusterCanAccessKeysInSlot, int)                                                                            \

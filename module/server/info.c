@@ -181,7 +181,15 @@ void kw_info_config_file(char *path, size_t size) {
     (void)read_string("server", "config_file", path, size);
 }
 
-bool kw_info_evicts_any_key(void) {
+kw_eviction_policy kw_info_eviction_policy(void) {
     char policy[32];
-    return !read_string("memory", "maxmemory_policy", policy, sizeof policy) || strstr(policy, "allkeys-");
+    if (!read_string("memory", "maxmemory_policy", policy, sizeof policy)) return KW_EVICTS_RANDOM;
+    if (strstr(policy, "noeviction")) return KW_EVICTS_NOTHING;
+    if (strstr(policy, "volatile-")) return KW_EVICTS_VOLATILE;
+    bool is_ranked = strstr(policy, "-lru") || strstr(policy, "-lfu") || strstr(policy, "-lrm");
+    return is_ranked ? KW_EVICTS_COLDEST : KW_EVICTS_RANDOM;
+}
+
+long long kw_info_maxmemory(void) {
+    return read_number("memory", "maxmemory");
 }

@@ -43,8 +43,17 @@ bool kw_info_is_valkey(void);
 bool kw_info_is_starting(void);
 /* Copies the path of the configuration file, which is empty if there is none. */
 void kw_info_config_file(char *path, size_t size);
-/* Returns true if the eviction policy may choose keys without an expiry time. */
-bool kw_info_evicts_any_key(void);
+
+typedef enum {
+    KW_EVICTS_NOTHING,
+    KW_EVICTS_VOLATILE, /* only keys with an expiry time */
+    KW_EVICTS_COLDEST,  /* any key, by how recently or how often it was used */
+    KW_EVICTS_RANDOM,   /* any key; also stands for an unknown policy */
+} kw_eviction_policy;
+
+kw_eviction_policy kw_info_eviction_policy(void);
+/* In bytes, or 0 if there is no limit. */
+long long kw_info_maxmemory(void);
 
 /* Takes the reply to INFO memory. Returns true if the server may evict the keys that have an expiry time. */
 static inline bool kw_info_evicts_volatile_keys(kw_text memory) {

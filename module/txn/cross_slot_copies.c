@@ -1,6 +1,6 @@
 /*
  * Handlers for commands that copy, combine or sort entire values. A payload stands for a value in another slot. It is
- * the reply to DUMP, or for a large value, an array of its name and a token (large_values.c).
+ * the reply to DUMP, or for a large value, an array of its name, a token and its size in bytes (large_values.c).
  */
 #include <errno.h>
 #include <math.h>
@@ -48,10 +48,10 @@ static kw_text temporary_name(const workspace *w, long long number) {
     return kw_slot_key(w->emulation->arena, w->slot, "tmp:", kw_arena_integer(w->emulation->arena, number));
 }
 
-/* Returns the name of a large value and its token, or else an empty list. */
+/* Returns the name of a large value, its token and its size, or else an empty list. */
 static kw_list parse_large(kw_emulation *e, kw_text payload) {
     kw_list fields = kw_reply_strings(e->arena, payload);
-    return fields.count == 2 ? fields : (kw_list){0};
+    return fields.count == 3 ? fields : (kw_list){0};
 }
 
 /* Returns a key with the value of a payload that has been delivered. It does not exist if that is a null or empty. */
@@ -103,19 +103,19 @@ static bool can_copy_in_parts(const kw_emulation *e) {
 }
 
 /* Returns the payload of a large value. A temporary key must outlast this hop, which then can no longer give up. */
-static kw_text describe_large(kw_emulation *e, kw_text key) {
+static kw_text describe_large(kw_emulation *e, kw_text key, kw_text size) {
     kw_hop *h = e->hop;
     kw_text token =
         kw_arena_join(e->arena, LIST(h->number, TEXT("."), kw_arena_integer(e->arena, (long long)h->finished),
                                      TEXT("."), kw_arena_integer(e->arena, (long long)h->journal.position)));
     h->large.is_needed = true;
     kw_hop_complete_id(h);
-    if (!kw_key_is_internal(key)) return kw_array_reply(e, LIST(key, token));
+    if (!kw_key_is_internal(key)) return kw_array_reply(e, LIST(key, token, size));
     if (!h->entry && !kw_hop_prepare_write(h, (kw_list){0})) return KW_SUSPENDED;
     kw_text kept = kw_large_name(h->step, kw_text_slot(key), kw_arena_join(e->arena, LIST(token, TEXT(".result"))));
     kw_text reply = kw_emulate_send(e, LIST(TEXT("RENAME"), key, kept), 0);
     kw_lock_set(h->step, kept, TEXT(""));
-    return kw_reply_is_error(reply) ? reply : kw_array_reply(e, LIST(kept, token));
+    return kw_reply_is_error(reply) ? reply : kw_array_reply(e, LIST(kept, token, size));
 }
 
 /* Returns the key's payload. Parts need locks, so a command that only reads avoids them up to 'cross-slot-max-bytes'.
@@ -127,7 +127,7 @@ static kw_text dump(kw_emulation *e, kw_text key) {
     (void)kw_text_to_integer(h->max_bytes, &limit);
     long long write_limit = h->large.dumped_bytes > WHOLE_BYTES_MAX ? SMALL_BYTES : WHOLE_BYTES_MAX;
     bool is_large = (size > limit || (e->writes && size > write_limit)) && kw_value_type_of(&part, key);
-    if (is_large && can_copy_in_parts(e)) return describe_large(e, key);
+    if (is_large && can_copy_in_parts(e)) return describe_large(e, key, kw_arena_integer(e->arena, size));
     if (is_large && (h->step->flags.read_only || (h->is_watched && h->step->flags.can_lock))) {
         kw_hop_refuse(h, h->is_watched ? "WRITE" : "RESTART");
         return KW_SUSPENDED;
@@ -165,7 +165,9 @@ static kw_text deliver(kw_emulation *e, kw_text payload, const kw_text *neighbor
     kw_text reply = visit_keys(e);
     if (!reply.length && starts_on(e, neighbor, false, &reply)) {
         kw_text copy = kw_large_name(e->hop->step, kw_text_slot(*neighbor), large.items[1]);
-        reply = kw_large_await(e->hop, large.items[0], copy, *neighbor);
+        long long bytes = 0;
+        (void)kw_text_to_integer(large.items[2], &bytes);
+        reply = kw_large_await(e->hop, large.items[0], bytes, copy, *neighbor);
         if (!e->hop->is_suspended) (void)kw_call_finish(e->hop, reply);
     }
     return kw_reply_is_error(reply) ? reply : payload;

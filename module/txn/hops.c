@@ -90,6 +90,7 @@ void kw_hop_refuse(kw_hop *h, const char *status) {
 static void check_room_for_journal(kw_hop *h) {
     if (!h->can_lock || h->has_written || h->entry || h->journal.log.length < LARGE_JOURNAL_BYTES) return;
     h->obstacle = h->step->server->obstacle(false);
+    if (!h->obstacle && h->step->server->is_evicting()) h->obstacle = "EVICTING";
     h->can_lock = !h->obstacle;
     if (h->obstacle && h->step->flags.distributed) kw_hop_refuse(h, h->obstacle);
 }

@@ -11,6 +11,8 @@
 
 extern int kw_locked_slots; /* how many slots have a lock hash; only locked_slot_index.c changes it */
 
+/* Returns true if the key of this keyspace event is gone. */
+bool kw_event_is_removal(int type, const char *event);
 rm_key_event_fn kw_locks_on_key_event;
 /* Takes the place of that event after a step has set or deleted fields. `pairs` alternates them with their values. */
 void kw_locks_on_step_write(rm_context *context, const char *event, rm_string *key, kw_list pairs);
@@ -55,3 +57,7 @@ void kw_locks_on_config_change(void);
 const char *kw_lock_obstacle(bool reserved);
 /* Returns true if the eviction policy could choose a lock hash, were the node to fill up. */
 bool kw_locks_are_evictable(void);
+/* Returns true if it could, and the node is nearly full. */
+bool kw_locks_may_be_evicted(void);
+/* Returns true if a transaction may store a value of this many bytes, without filling the node or emptying a cache. */
+bool kw_locks_leave_room(long long bytes);

@@ -11,7 +11,9 @@
 
 #include "module/txn/steps_internal.h"
 
-#define NO_ROOM TEXT("-OOM Cannot copy a large value to a shard that is close to 'maxmemory'\r\n")
+#define NO_ROOM                                                                                                        \
+    TEXT("-OOM Cannot copy a large value to another slot, because its shard has no room below 'maxmemory'. The "       \
+         "command changed nothing. Raise the limit, or give the keys a common hash tag.\r\n")
 
 enum { PART_BYTES = 256 << 10 };
 
@@ -33,12 +35,15 @@ kw_text kw_large_name(kw_step *s, int slot, kw_text token) {
     return kw_slot_key(&s->arena, slot, KW_LARGE_KIND, kw_arena_join(&s->arena, LIST(s->id, TEXT(":"), token)));
 }
 
-kw_text kw_large_await(kw_hop *h, kw_text source, kw_text copy, kw_text neighbor) {
+kw_text kw_large_await(kw_hop *h, kw_text source, long long bytes, kw_text copy, kw_text neighbor) {
     kw_step *s = h->step;
     kw_text cursor = cursor_in(s, copy, kw_lock_find(s, copy).detail);
     if (has_ended(cursor)) return kw_reply_is_error(cursor) ? cursor : TEXT("+OK\r\n");
     if (!h->can_lock || h->journal.is_full)
         return TEXT("-ERR The script has read too much data to copy a large value to another slot\r\n");
+    /* A copy that fills the node would make it reject the writes of all clients, or evict their keys. */
+    bool may_give_up = !s->written_keys && !cursor.length;
+    if (may_give_up && !s->server->has_room(bytes)) return NO_ROOM;
     h->large.source = kw_arena_copy(&s->arena, source);
     h->large.copy = copy;
     kw_journal_suspend(h, kw_hop_key(h, neighbor));

@@ -50,7 +50,7 @@ static uint64_t change_count;
 static lock_hash hashes[KW_SLOTS];
 static uint64_t bitmap[KW_SLOTS / 64]; /* keeps the common lookup within 2 KB */
 static bool needs_verification;
-static enum { POLICY_UNKNOWN, POLICY_ALL_KEYS, POLICY_OTHER } eviction_policy;
+static bool knows_policy;
 
 bool kw_locks_in_slot(int slot) {
     KW_MODULE_ASSERT(slot >= 0 && slot < KW_SLOTS);
@@ -98,7 +98,7 @@ static bool is_lock_hash(kw_text key) {
     return (kw_text_skip(&rest, "}locks") || kw_text_skip(&rest, "}batch")) && rest.length == 0;
 }
 
-static bool is_removal(int type, const char *event) {
+bool kw_event_is_removal(int type, const char *event) {
     if (type & (RM_ON_EXPIRED | RM_ON_EVICTED)) return true;
     return strcmp(event, "del") == 0 || strcmp(event, "rename_from") == 0 || strcmp(event, "move_from") == 0;
 }
@@ -116,7 +116,7 @@ int kw_locks_on_key_event(rm_context *context, int type, const char *event, rm_s
         add_hash(slot, name);
         hash->may_expire = needs_verification = true;
     }
-    if (is_removal(type, event)) {
+    if (kw_event_is_removal(type, event)) {
         if (hash->name) remove_hash(slot);
         return RM_OK;
     }
@@ -293,20 +293,38 @@ int kw_locks_count_parked(void) {
 /* ---- Obstacles */
 
 void kw_locks_on_config_change(void) {
-    eviction_policy = POLICY_UNKNOWN;
+    knows_policy = false;
+}
+
+static kw_eviction_policy eviction_policy(void) {
+    static kw_eviction_policy policy;
+    if (!knows_policy) policy = kw_info_eviction_policy();
+    knows_policy = true;
+    return policy;
 }
 
 bool kw_locks_are_evictable(void) {
     if (rm.GetUsedMemoryRatio() <= 0) return false; /* there is no limit */
-    if (eviction_policy == POLICY_UNKNOWN) eviction_policy = kw_info_evicts_any_key() ? POLICY_ALL_KEYS : POLICY_OTHER;
-    return eviction_policy == POLICY_ALL_KEYS;
+    return eviction_policy() == KW_EVICTS_COLDEST || eviction_policy() == KW_EVICTS_RANDOM;
 }
 
-static bool may_evict_locks(void) {
+bool kw_locks_may_be_evicted(void) {
     return rm.GetUsedMemoryRatio() >= KW_EVICTION_THRESHOLD && kw_locks_are_evictable();
 }
 
+/* A cache is always full, so it may evict a small share of its keys for the value. */
+bool kw_locks_leave_room(long long bytes) {
+    const float evictable_share = 0.1f;
+    long long limit = kw_info_maxmemory();
+    if (limit <= 0) return true;
+    float share = (float)bytes / (float)limit, needed = rm.GetUsedMemoryRatio() + share;
+    if (eviction_policy() == KW_EVICTS_RANDOM) return needed < KW_EVICTION_THRESHOLD;
+    return needed < 1 + (eviction_policy() == KW_EVICTS_NOTHING ? 0 : evictable_share);
+}
+
+/* A random policy ignores the pins of eviction_guard.h, and each lock that it evicts costs the keys under it. */
 const char *kw_lock_obstacle(bool reserved) {
     if (kw_pause_has_postponed()) return "PAUSED";
-    return reserved ? "RESERVED" : may_evict_locks() ? "EVICTING" : NULL;
+    if (reserved) return "RESERVED";
+    return kw_locks_may_be_evicted() && eviction_policy() == KW_EVICTS_RANDOM ? "EVICTING" : NULL;
 }

@@ -22,6 +22,7 @@
 #include "module/server/clock.h"
 #include "module/server/script_access.h"
 #include "module/server/stable_slots.h"
+#include "module/txn/eviction_guard.h"
 #include "module/txn/key_locks.h"
 #include "module/txn/pending_commands.h"
 #include "module/txn/rejection_numbers.h"
@@ -53,6 +54,8 @@ static struct {
 static uint64_t unreplicated_us; /* when the node last lacked an in-sync replica, or started a term */
 static kw_step_node node;
 static kw_step_server server;
+static kw_guard guard = {.server = &server};
+static bool is_guard_outdated; /* the role, the data or the eviction policy may have changed */
 
 /* ---- Calls */
 
@@ -225,6 +228,7 @@ static bool set_fields(kw_text hash, kw_list pairs) {
     }
     free_strings(args, count);
     close_named(opened);
+    if (count) kw_guard_on_fields(&guard, hash, pairs, opened.type == RM_TYPE_EMPTY);
     return count > 0;
 }
 
@@ -235,6 +239,7 @@ static bool remove_key(kw_text key) {
         rm.Replicate(current.context, "UNLINK", "s", opened.name);
         rm.SignalModifiedKey(current.context, opened.name);
         kw_locks_on_key_event(current.context, RM_ON_GENERIC, "del", opened.name);
+        kw_guard_on_removal(&guard, key);
         exists = false;
     }
     close_named(opened);
@@ -265,6 +270,26 @@ static void notify(const char *event, kw_text key) {
     rm_string *name = kw_string_new(key);
     rm.NotifyKeyspaceEvent(current.context, RM_ON_GENERIC, event, name);
     rm.FreeString(NULL, name);
+}
+
+/* The server ignores the call that does not match its policy. */
+static bool pin(kw_text key) {
+    enum { MAX_FREQUENCY = 255 };
+    open_key opened = open_named(key);
+    bool exists = opened.type != RM_TYPE_EMPTY;
+    if (exists && rm.SetLRU) rm.SetLRU(opened.key, 0);
+    if (exists && rm.SetLFU) rm.SetLFU(opened.key, MAX_FREQUENCY);
+    close_named(opened);
+    return exists;
+}
+
+static bool evict(kw_text key) {
+    if (get_expiry(key) == KW_NO_KEY) return true;
+    if (!remove_key(key)) return false;
+    rm_string *name = kw_string_new(key);
+    rm.NotifyKeyspaceEvent(current.context, RM_ON_EVICTED, "evicted", name);
+    rm.FreeString(NULL, name);
+    return true;
 }
 
 /* During a pause, CLIENT UNBLOCK would hit postponed commands. */
@@ -335,6 +360,10 @@ static kw_step_server server = {
     .unblock = unblock,
     .check_memory = check_memory,
     .has_evictable_locks = kw_locks_are_evictable,
+    .is_evicting = kw_locks_may_be_evicted,
+    .has_room = kw_locks_leave_room,
+    .pin = pin,
+    .evict = evict,
     .obstacle = kw_lock_obstacle,
     .reserve = kw_reservation_set,
     .is_reserved = kw_reservation_blocks,
@@ -351,6 +380,8 @@ void kw_steps_on_new_term(void) {
     node.replicated_ms = 0;
     unreplicated_us = kw_server_clock_us();
     kw_hang_log_forget();
+    kw_guard_deactivate(&guard);
+    is_guard_outdated = true;
 }
 
 static bool has_in_sync_replica(void) {
@@ -374,6 +405,52 @@ static void end_command(void) {
     current.context = NULL;
     current.strings = NULL;
     current.argv = NULL;
+}
+
+/* Lets the guard use the server during an event, until end_command(). Returns false if it must wait. */
+static bool begin_event(rm_context *context) {
+    if (current.context || kw_server_is_busy() || kw_server_is_replica()) return false;
+    current.context = context;
+    current.may_replicate = !rm.AvoidReplicaTraffic();
+    return true;
+}
+
+/* The next command can already evict keys. But inside EXEC, a lookup can search the wrong slot, so it is repeated. */
+void kw_steps_review_guard(rm_context *context) {
+    is_guard_outdated = true;
+    if (guard.is_active || !begin_event(context)) return;
+    if (kw_locks_are_evictable()) kw_guard_activate(&guard);
+    end_command();
+}
+
+bool kw_steps_run_guard(rm_context *context, bool pins_all) {
+    /* The server may have hidden a lock when it arrived, during the import of its slot. */
+    is_guard_outdated |= pins_all && guard.is_active && kw_locked_slots > 0;
+    bool has_work = is_guard_outdated || guard.has_evicted || guard.has_unread || (pins_all && guard.count > 0);
+    if (!has_work || kw_is_calling || !begin_event(context)) return !guard.has_evicted;
+    if (current.may_replicate && !kw_fenced) kw_guard_restore(&guard);
+    if (is_guard_outdated && !guard.has_evicted) {
+        (kw_locks_are_evictable() ? kw_guard_activate : kw_guard_deactivate)(&guard);
+        is_guard_outdated = false;
+    }
+    kw_guard_refresh(&guard, pins_all);
+    end_command();
+    return !guard.has_evicted;
+}
+
+bool kw_steps_on_key_event(rm_context *context, int type, const char *event, kw_text key) {
+    if ((type != RM_ON_EVICTED && !kw_key_is_internal(key)) || rm.GetSelectedDb(context) != 0) return false;
+    if (type == RM_ON_EVICTED && guard.count > 0 && begin_event(context)) {
+        bool will_restore = kw_guard_on_eviction(&guard, key);
+        end_command();
+        return will_restore;
+    }
+    (kw_event_is_removal(type, event) ? kw_guard_on_removal : kw_guard_on_change)(&guard, key);
+    return false;
+}
+
+void kw_steps_on_flush(void) {
+    kw_guard_clear(&guard);
 }
 
 static void set_paused(kw_step *step) {
@@ -427,12 +504,15 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     current.context = context;
     current.may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic() && !kw_text_is(args[0], "kw.step_ro");
     kw_stable_slots_expire();
+    /* A step that only reads can do without an evicted lock, because the keys under it are gone. */
+    if (current.may_replicate) kw_guard_restore(&guard);
     if (paused)
         set_paused(kw_step_resume(paused, (kw_list){args + 2, (size_t)argc - 2}));
     else if (kw_catalog_load())
         set_paused(kw_step_start(&server, args[1], (kw_text){secret, in_script ? sizeof secret - 1 : 0}));
     else
         rm.ReplyWithError(context, "ERR Cannot run a step, because COMMAND has failed. Do not rename that command.");
+    kw_guard_refresh(&guard, false);
     end_command();
     return RM_OK;
 }

@@ -18,3 +18,13 @@ rm_command_fn kw_call_command; /* KW.CALL and KW.CALL_RO */
 bool kw_hop_divert_call(rm_command *command);
 /* Drops the hop if its script has ended without finishing it, as after SCRIPT KILL. */
 void kw_hop_check_script(void);
+
+/* ---- The server's events for eviction_guard.h. Each `context` is that of the event. */
+
+/* Call this when the role or the configuration has changed. */
+void kw_steps_review_guard(rm_context *context);
+/* Call this between commands. Returns false while an evicted key cannot be restored yet, as during a pause. */
+bool kw_steps_run_guard(rm_context *context, bool pins_all);
+/* Returns true if the key was evicted, and is going to be restored. */
+bool kw_steps_on_key_event(rm_context *context, int type, const char *event, kw_text key);
+void kw_steps_on_flush(void);

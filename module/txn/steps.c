@@ -250,11 +250,12 @@ bool kw_step_check_keys(kw_step *s) {
     return true;
 }
 
-/* A key whose expiry time has passed under its lock, and which the transaction still has to write. */
+/* A key that has expired or was evicted under its lock, and which the transaction still has to write. */
 typedef struct overdue_key {
     struct overdue_key *next;
     kw_text name;
     long long expiry_ms, temporary_expiry_ms;
+    bool must_evict; /* regardless of those times */
 } overdue_key;
 
 /* With a list in `overdue`, the key does not expire during this step. The caller must then call expire_overdue(). */
@@ -264,11 +265,25 @@ static void restore_expiry(kw_step *s, kw_text key, long long at_ms, overdue_key
     bool is_evicted = overdue && s->server->get_expiry(key) == KW_NO_KEY;
     if (is_evicted || (overdue && at_ms < soon_ms)) {
         overdue_key *added = kw_arena_alloc(&s->arena, sizeof *added);
-        *added = (overdue_key){*overdue, kw_arena_copy(&s->arena, key), at_ms, is_evicted ? KW_NO_EXPIRY : soon_ms};
+        *added =
+            (overdue_key){*overdue, kw_arena_copy(&s->arena, key), at_ms, is_evicted ? KW_NO_EXPIRY : soon_ms, false};
         *overdue = added;
         at_ms = soon_ms;
     }
     kw_step_require(s, s->server->set_expiry(key, at_ms));
+}
+
+/* Takes the name of a lock. See mark_if_locked() in eviction_guard.c. With `overdue`, expire_overdue() evicts the key.
+ */
+static void evict_if_marked(kw_step *s, kw_text key, overdue_key **overdue) {
+    if (!kw_key_skip_tag(&key) || !kw_text_skip(&key, KW_EVICTED_KIND)) return;
+    if (!overdue) {
+        kw_step_require(s, s->server->evict(key));
+        return;
+    }
+    overdue_key *added = kw_arena_alloc(&s->arena, sizeof *added);
+    *added = (overdue_key){*overdue, kw_arena_copy(&s->arena, key), .must_evict = true};
+    *overdue = added;
 }
 
 /*
@@ -277,7 +292,9 @@ static void restore_expiry(kw_step *s, kw_text key, long long at_ms, overdue_key
  */
 static void expire_overdue(kw_step *s, const overdue_key *key) {
     for (; key && !s->error.length; key = key->next) {
-        if (s->server->get_expiry(key->name) == key->temporary_expiry_ms)
+        if (key->must_evict)
+            kw_step_require(s, s->server->evict(key->name));
+        else if (s->server->get_expiry(key->name) == key->temporary_expiry_ms)
             kw_step_require(s, s->server->set_expiry(key->name, key->expiry_ms));
     }
 }
@@ -297,6 +314,7 @@ static void release_listed(kw_step *s, int slot, kw_list locks, overdue_key **ov
         kw_buffer_push(&released, key);
         kw_buffer_push(&released, (kw_text){0});
         if (kw_key_is_large_copy(key)) kw_step_require(s, s->server->remove(key));
+        evict_if_marked(s, key, overdue);
         (void)kw_lock_skip_mark(&held.detail);
         if (kw_text_skip(&held.detail, "@") && kw_text_to_number(held.detail, INT64_MAX, &expiry_ms))
             restore_expiry(s, key, (long long)expiry_ms, overdue);

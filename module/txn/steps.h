@@ -87,8 +87,14 @@ typedef struct {
 
     /* Returns the server's error if it is above maxmemory, or an empty text. `slot` is local. */
     kw_text (*check_memory)(kw_arena *arena, int slot);
-    /* See kw_locks_are_evictable(). */
+    /* See kw_locks_are_evictable(), kw_locks_may_be_evicted() and kw_locks_leave_room(). */
     bool (*has_evictable_locks)(void);
+    bool (*is_evicting)(void);
+    bool (*has_room)(long long bytes);
+    /* Makes a key the last choice of LRU and LFU, on this node only. Returns false if it is missing. */
+    bool (*pin)(kw_text key);
+    /* Deletes a client's key, if it exists, with the notification of an eviction. */
+    bool (*evict)(kw_text key);
     /* See kw_lock_obstacle(), kw_reservation_set(), kw_reservation_blocks() and kw_rejection_count(). */
     const char *(*obstacle)(bool reserved);
     void (*reserve)(int slot, uint64_t since_ms, uint64_t ttl_ms);

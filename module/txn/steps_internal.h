@@ -12,6 +12,7 @@
  *   keyway:{TAG}ended:ID   Tombstone, which stops a delayed step from taking locks in this slot. It expires.
  *   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
  *   keyway:{TAG}token:P    Is locked as the token of the key prefix P, in one fixed slot. The key never exists.
+ *   keyway:{TAG}evicted:K  Is locked to mark that the key K was evicted under its lock. The key never exists.
  *   keyway:{TAG}tmp:N      Exists only during one step.
  *   keyway:{TAG}large:ID:N A large value that is copied in parts. It is deleted together with its lock.
  *
@@ -35,6 +36,7 @@
 
 #define KW_TOKEN_PREFIX "keyway:{@@@@}token:"
 #define KW_LARGE_KIND   "large:"
+#define KW_EVICTED_KIND "evicted:"
 
 /* The flags of a request. cluster/txn/step_requests.c decides when each one is set. */
 #define KW_STEP_FLAGS(X)                                                                                               \
@@ -115,6 +117,13 @@ typedef struct {
 
 static inline bool kw_lock_skip_mark(kw_text *detail) {
     return kw_text_skip(detail, "~") || kw_text_skip(detail, "!");
+}
+
+/* Removes "keyway:{TAG}" from the name of an internal key. Returns false for any other key. */
+static inline bool kw_key_skip_tag(kw_text *key) {
+    if (!kw_text_skip(key, "keyway:{") || key->length < KW_SLOT_TAG_LEN) return false;
+    *key = kw_text_from(*key, KW_SLOT_TAG_LEN);
+    return kw_text_skip(key, "}");
 }
 
 /* ---- steps.c */
@@ -405,14 +414,12 @@ kw_part kw_step_part(kw_step *s, unsigned flags);
 kw_text kw_large_name(kw_step *s, int slot, kw_text token);
 /* Returns OK if the copy is complete, an error, or KW_SUSPENDED. `neighbor` is a key in its slot that the hop has used.
  */
-kw_text kw_large_await(kw_hop *h, kw_text source, kw_text copy, kw_text neighbor);
+kw_text kw_large_await(kw_hop *h, kw_text source, long long bytes, kw_text copy, kw_text neighbor);
 void kw_large_read_part(kw_step *s);
 void kw_large_write_part(kw_step *s);
 
 static inline bool kw_key_is_large_copy(kw_text key) {
-    if (!kw_text_skip(&key, "keyway:{") || key.length < KW_SLOT_TAG_LEN) return false;
-    key = kw_text_from(key, KW_SLOT_TAG_LEN);
-    return kw_text_skip(&key, "}" KW_LARGE_KIND);
+    return kw_key_skip_tag(&key) && kw_text_skip(&key, KW_LARGE_KIND);
 }
 
 /* ---- cross_slot_commands.c */

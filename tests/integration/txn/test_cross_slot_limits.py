@@ -126,10 +126,10 @@ class WithModule(LimitsTest):
 
     @pytest.mark.core
     @pytest.mark.long
-    def test_allkeys_eviction_policies(self):
+    def test_random_eviction_policy(self):
         self.fill_keys()
         node = self.node_of("b")
-        self.configure(node, "maxmemory-policy", "allkeys-lru")
+        self.configure(node, "maxmemory-policy", "allkeys-random")
         self.configure(node, "maxmemory", "1gb")
         self.assertEqual(self.run_steps(multi("INCRBY a 0", "INCRBY b 0")), [5, 5])
         node("SETRANGE", "{b}ballast", 100 << 20, "x")

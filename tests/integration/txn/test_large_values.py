@@ -181,7 +181,15 @@ class DuringTheCopy(AttachedTest):
     def test_the_target_runs_out_of_memory(self):
         self.addCleanup(self.target, "CONFIG", "SET", "maxmemory", 0)
         self.target("CONFIG", "SET", "maxmemory", int(self.target.info()["used_memory"]) + (2 << 20))
-        self.assertEqual((self.c("RENAME", "a", "b").code, self.c("SCARD", "a"), self.c("SMEMBERS", "b")), ("OOM", self.SIZE, [b"old"]))
+        parts = self.target.calls("sadd")
+        for command in (("RENAME", "a", "b"), ("COPY", "a", "b", "REPLACE"), ("SUNIONSTORE", "b", "a")):
+            self.assertEqual((self.c(*command).code, self.c("SCARD", "a"), self.c("SMEMBERS", "b")), ("OOM", self.SIZE, [b"old"]))
+        self.assertEqual(self.target.calls("sadd"), parts, "the copy has filled the target")
+        limit = self.target("CONFIG", "GET", "maxmemory")
+        self.target("CONFIG", "SET", "maxmemory", 0)
+        with self.stalled("RENAME a b") as rename:
+            self.target("CONFIG", "SET", *limit)
+        self.assertEqual(rename.finish()[0].code, "OOM")
         wait_until(lambda: not hidden_keys(self.cluster.nodes), 30, "the copy to be deleted")
         # A script that has written must not stop halfway.
         wait_until(lambda: self.c.ok("EVAL", "redis.call('DEL', KEYS[2]) return redis.call('RENAME', KEYS[1], KEYS[2])", 2, "a", "b"))

@@ -597,7 +597,7 @@ class Commands(ModuleTest):
         self.configure("maxmemory", 1 << 40)
         self.assertEqual(self.enter(), b"OK")
         self.configure("maxmemory", 1)
-        for policy, status in (("allkeys-lru", b"EVICTING"), ("volatile-lru", b"OK"), ("allkeys-random", b"EVICTING")):
+        for policy, status in (("allkeys-lru", b"OK"), ("allkeys-lfu", b"OK"), ("volatile-lru", b"OK"), ("allkeys-random", b"EVICTING")):
             self.configure("maxmemory-policy", policy)
             self.assertEqual(self.enter(), status)
 

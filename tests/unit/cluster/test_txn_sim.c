@@ -12,6 +12,9 @@
  * In some worlds, keys expire. No key may do so in the middle of a transaction, or lose its expiry time. A step that is
  * repeated after a failover can then have another result, and the client must get the one that lasts.
  *
+ * In some worlds, nodes evict locks, records, tombstones and clients' keys. Every transaction must still run exactly
+ * once. No key may outlive its evicted lock, or return from an eviction before its lock is released.
+ *
  * In some worlds, scripts end with a loop that prefetches members and defers writes, or that exceeds the hop limit.
  *
  * In some worlds, one write of the first transaction kills its node. That must happen only twice, and once more each
@@ -44,6 +47,7 @@
 #include "module/lib/resp.h"
 #include "module/lib/slots.h"
 #include "module/server/api.h"
+#include "module/txn/eviction_guard.h"
 #include "module/txn/steps.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
@@ -146,7 +150,8 @@ static struct world {
     bool restarts;     /* a failed primary returns with its file, instead of being replaced */
     bool retries_once; /* the shards have had their replicas for long enough */
     kw_hang_log hangs[SHARDS];
-    bool has_volatile_keys, has_evictable_locks;
+    bool has_volatile_keys, has_evictable_locks, evicts;
+    kw_guard guards[SHARDS];
     unsigned processes;
     bool durable, hops_forever, fails_over, copies_keys;
     struct {
@@ -163,6 +168,7 @@ static struct {
     unsigned steps, recoveries, deadlocks, retries, automatic_retries, aborts;
     unsigned early_replies, cancellations, orphaned_members; /* of merged batches */
     unsigned finished_on_copies, left_copies, merged_scripts, skipped_scripts;
+    unsigned restored_keys;
 } totals;
 /* Protocol rules that the test breaks while delivering calls. */
 static enum sabotage {
@@ -174,7 +180,8 @@ static enum sabotage {
     CANCELED_LATE,
     TIMEOUT_RESTARTED,
     START_UNSAVED,
-    HANG_UNLOGGED
+    HANG_UNLOGGED,
+    UNGUARDED_PROMOTION
 } sabotage;
 static lua_State *lua;
 static struct kw_scripts *scripts;
@@ -239,9 +246,13 @@ static void log_and_abort(rm_context *context KW_UNUSED, const char *level KW_UN
 rm_api rm = {.Alloc = malloc, .Free = free, .Log = log_and_abort};
 static struct kw_str step_reply;
 static kw_step *paused_step;
-static kw_step_server server; /* see lua_run_in_module() */
+static kw_step_server server; /* see connect_server() */
 static kw_step_node *running_node;
 static int64_t watched_hash; /* what the watchdog would have seen during the last write of a client */
+
+static kw_guard *running_guard(void) {
+    return &world.guards[running_node - world.nodes];
+}
 
 static kw_text server_call(kw_arena *arena, kw_list argv, unsigned flags KW_UNUSED) {
     kw_text result;
@@ -253,6 +264,7 @@ static kw_text server_call(kw_arena *arena, kw_list argv, unsigned flags KW_UNUS
     result.bytes = lua_tolstring(lua, -1, &result.length);
     result = kw_arena_copy(arena, result);
     lua_pop(lua, 1);
+    if (kw_text_is(argv.items[0], "set")) kw_guard_on_change(running_guard(), argv.items[1]);
     return result;
 }
 
@@ -289,11 +301,23 @@ static kw_list server_get_fields(kw_arena *arena, kw_text hash) {
     return kw_reply_strings(arena, server_call(arena, KW_LIST(KW_TEXT("HGETALL"), hash), 0));
 }
 
+/* The model evicts pinned keys too. */
+static bool server_pin(kw_text key) {
+    return call_for_integer(KW_LIST(KW_TEXT("EXISTS"), key)) == 1;
+}
+
+static bool server_remove(kw_text key) {
+    kw_guard_on_removal(running_guard(), key);
+    return call_for_integer(KW_LIST(KW_TEXT("UNLINK"), key)) == 0;
+}
+
 static bool server_set_fields(kw_text hash, kw_list pairs) {
+    bool is_new = world.evicts && !server_pin(hash);
     for (const kw_text *pair = pairs.items; pair < pairs.items + pairs.count; pair += 2) {
         (void)call_for_integer(pair[1].bytes ? KW_LIST(KW_TEXT("HSET"), hash, pair[0], pair[1])
                                              : KW_LIST(KW_TEXT("HDEL"), hash, pair[0]));
     }
+    kw_guard_on_fields(running_guard(), hash, pairs, is_new);
     return true;
 }
 
@@ -313,7 +337,7 @@ static bool server_has_locks(int slot) {
 }
 
 /* clang-format off */
-static bool server_remove(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("UNLINK"), key)) == 0; }
+static bool server_evict(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("EVICT"), key)) == 0; }
 static long long server_get_expiry(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PEXPIRETIME"), key)); }
 static kw_text server_update_name(kw_arena *arena, kw_text key) {
     (void)arena;
@@ -351,8 +375,8 @@ static void server_save_attempts(kw_attempt_record record, bool must_sync KW_UNU
     world.files[running_node - world.nodes] = record;
 }
 
-/* Runs a command of a script or a coordinator in the module, and returns its reply in RESP. */
-static int lua_run_in_module(lua_State *state) {
+static void connect_server(unsigned shard) {
+    running_node = &world.nodes[shard];
     server = (kw_step_server){.node = running_node,
                               .call = server_call,
                               .describe = server_describe,
@@ -367,6 +391,9 @@ static int lua_run_in_module(lua_State *state) {
                               .unblock = server_unblock,
                               .check_memory = server_check_memory,
                               .has_evictable_locks = server_has_evictable_locks,
+                              .is_evicting = server_has_evictable_locks,
+                              .pin = server_pin,
+                              .evict = server_evict,
                               .obstacle = server_obstacle,
                               .reserve = server_reserve,
                               .is_reserved = server_is_reserved,
@@ -378,6 +405,10 @@ static int lua_run_in_module(lua_State *state) {
                               .collect_hangs = server_collect_hangs,
                               .reply = server_reply,
                               .reply_string = server_reply_string};
+}
+
+/* Runs a command of a script or a coordinator in the module, and returns its reply in RESP. */
+static int lua_run_in_module(lua_State *state) {
     kw_text argv[8];
     size_t argc = (size_t)lua_gettop(state) - 1;
     assert_in_range(argc, 2, KW_ARRAY_LEN(argv));
@@ -692,11 +723,12 @@ static bool is_running(unsigned proxy, const char *id) {
 }
 
 static void run_step(unsigned shard, const char *sha1, const struct kw_str *args, const char *command) {
-    running_node = &world.nodes[shard];
+    connect_server(shard);
     running_node->replicated_ms = world.retries_once ? 60000 : 59999;
     running_node->cluster_size = SHARDS;
     call_model("run", "usbs", shard, sha1, args, command);
     assert_null(paused_step);
+    kw_guard_refresh(running_guard(), false);
 }
 
 static void run_operator_step(unsigned shard, const char *step, const char *id) {
@@ -785,11 +817,49 @@ static void trace(const char *label, const struct kw_str *resp) {
     }
 }
 
+/* Starts the guard of a node that has got its keys from another one. */
+static void restart_guard(unsigned shard) {
+    if (!world.evicts) return;
+    connect_server(shard);
+    kw_guard *guard = running_guard();
+    kw_guard_clear(guard);
+    *guard = (kw_guard){.server = &server};
+    call_model("begin_event", "u", shard);
+    for (int i = 1; i <= (int)lua_objlen(lua, RESULT); i++) {
+        lua_rawgeti(lua, RESULT, i);
+        kw_guard_on_change(guard, (kw_text){lua_tostring(lua, -1), lua_objlen(lua, -1)});
+        lua_pop(lua, 1);
+    }
+    if (sabotage == UNGUARDED_PROMOTION)
+        guard->is_active = true;
+    else
+        kw_guard_activate(guard);
+    kw_guard_refresh(guard, true);
+}
+
+/* A failover loses all of this or none. For a replica that gets only the deletions, see model.check_eviction(). */
+static void evict_keys(unsigned shard) {
+    connect_server(shard);
+    call_model("begin_event", "u", shard);
+    for (unsigned count = 1 + random_below(4); count > 0; count--) {
+        char name[2 * KW_TXN_ID_SIZE];
+        call_model("evict", "u", random_below(1000));
+        if (!lua_toboolean(lua, RESULT)) break;
+        snprintf(name, sizeof(name), "%s", lua_tostring(lua, RESULT));
+        if (tracing) printf("%9.3f shard %u evicts %s\n", (double)world.now_us / MS, shard, name);
+        totals.restored_keys += kw_guard_on_eviction(running_guard(), (kw_text){name, strlen(name)});
+        call_model("check_eviction", "");
+    }
+    kw_guard_restore(running_guard());
+    call_model("end_event", "");
+}
+
 static void fail_over(unsigned shard, unsigned lost_steps) {
     if (tracing) printf("%9.3f shard %u fails over\n", (double)world.now_us / MS, shard);
     call_model("fail_over", "uu", shard, lost_steps);
     if (!world.restarts) world.files[shard] = (kw_attempt_record){0};
     world.nodes[shard] = (kw_step_node){.process = ++world.processes, .primary_since_ms = now().wall_ms + 1};
+    restart_guard(shard);
     for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
         if (message->stage != REPLICATING || message->shard != shard) continue;
         kw_str_clear(&message->reply);
@@ -886,6 +956,7 @@ static void migrate(unsigned slot, unsigned target) {
     if (tracing) printf("%9.3f slot %u moves to shard %u\n", (double)world.now_us / MS, slot, target);
     call_model("replicate", "u", (unsigned)world.owner[slot]);
     world.owner[slot] = (uint8_t)target;
+    restart_guard(target);
     if (random_below(2)) world.known_owner[slot] = (uint8_t)target;
 }
 
@@ -909,6 +980,7 @@ static void advance_message(struct message *message) {
         deliver(message);
     }
     if (world.fails_over && fault_occurs(2)) fail_over(random_below(SHARDS), random_below(6));
+    if (world.evicts && fault_occurs(15)) evict_keys(random_below(SHARDS));
     if (fault_occurs(5)) migrate(slot_of(keys[random_below(KEYS)]), random_below(SHARDS));
 }
 
@@ -993,9 +1065,12 @@ static void create_world(unsigned seed) {
     if (world.has_volatile_keys && world.copies_keys) add_volatile_key(stream);
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS && world.copies_keys; client++)
         client->writes_stream = client->workload == DECLARED && random_below(2);
+    world.evicts = world.has_evictable_locks && !world.has_volatile_keys && !world.loops;
+    for (unsigned shard = 0; shard < SHARDS; shard++) restart_guard(shard);
 }
 
 static void destroy_world(void) {
+    for (unsigned shard = 0; shard < SHARDS; shard++) kw_guard_clear(&world.guards[shard]);
     for (size_t i = 0; i < TRANSACTIONS; i++) kw_str_deinit(&world.clients[i].reply);
 }
 
@@ -1051,7 +1126,9 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
                   totals.left_copies);
     print_message("Merged scripts: %u ran after another, %u were skipped\n", totals.merged_scripts,
                   totals.skipped_scripts);
+    print_message("%u evicted locks, records and tombstones were restored\n", totals.restored_keys);
     if (seed_count < SEEDS) return;
+    assert_true(totals.restored_keys > 0);
     assert_true(totals.merged_scripts > 0 && totals.skipped_scripts > 0);
     assert_true(totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0);
     assert_true(totals.early_replies > 0 && totals.cancellations > 0 && totals.orphaned_members > 0);
@@ -1126,6 +1203,15 @@ static void test_every_rule_is_needed(void **state) {
          "if step == 'hop' and name == 'START' then for i, field in ipairs(request) do "
          "request[i] = field:gsub('\\254\\255\\255\\255', 'none') end end",
          NONE},
+        {"the keys of an evicted lock are deleted", "if step == 'event' and name == 'EVICT' then return 0 end", NONE},
+        {"an evicted lock is restored",
+         "if step == 'event' and name == 'HSET' and key:find('locks$') and not argument:find('evicted') then return 1 "
+         "end",
+         NONE},
+        {"an evicted record is restored",
+         "if step == 'event' and name == 'HSET' and key:find('}txn:') then return 1 end", NONE},
+        {"a release evicts an evicted key again", "if step ~= 'event' and name == 'EVICT' then return 0 end", NONE},
+        {"a new primary guards the locks that it inherits", "", UNGUARDED_PROMOTION},
         {"a batch is canceled only if it cannot have run", "", CANCELED_LATE},
         {"the members of a canceled batch keep their deadlines", "", TIMEOUT_RESTARTED},
         {"the home slot is released first", "", HOME_RELEASED_LAST},

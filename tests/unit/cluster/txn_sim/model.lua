@@ -11,6 +11,9 @@ local expiries -- the expiry time of each key that has one now
 local lifetimes -- the expiry time with which a key was created; no transaction changes it
 local expired -- the last value of each key that has expired
 local has_evictable_locks -- then no key may depend on its lock in order to expire
+local evicted -- for each of the clients' keys that was evicted, the values that it has lost, joined
+local doomed -- the name of the lock hash of each key that was evicted under a lock which still exists
+local evicted_locks -- the contents of the key that was evicted last, if that was a lock hash
 local step_violation -- the first one that a step has caused
 local packed -- the values that cmsgpack.pack() has returned a handle for
 local scripts = {}
@@ -42,7 +45,7 @@ local function store(map, key, value)
   end
 end
 
--- Changes `data`, `expiries` or `expired` in a way that a failover can undo.
+-- Changes `data` or another map of keys in a way that a failover can undo.
 local function change(map, key, value)
   undo[#undo + 1] = { map = map, key = key, value = map[key] }
   store(map, key, value)
@@ -121,6 +124,17 @@ end
 
 function keyless.INFO()
   return '\nmaxmemory:0\r\n'
+end
+
+function keyed.EXISTS(key)
+  return data[key] and 1 or 0
+end
+
+function keyed.EVICT(key)
+  if data[key] and not string.find(key, '^keyway:') then
+    change(evicted, key, (evicted[key] or '') .. data[key])
+  end
+  return delete(key)
 end
 
 function keyed.GET(key)
@@ -325,6 +339,7 @@ function model.reset(evictable_locks)
   data, versions, watches, packed, txns = {}, {}, {}, {}, {}
   backlogs, fatal = { [0] = {}, {}, {} }, nil
   expiries, lifetimes, expired, memory, step_violation = {}, {}, {}, {}, nil
+  evicted, doomed = {}, {}
   data[STREAM] = (now_ms() + 1500) .. '=old;'
 end
 
@@ -341,6 +356,62 @@ local function check_expiry_times()
       return key .. ' would never expire if its lock were evicted'
     elseif (data[key] and tonumber(suspended) or expiries[key]) ~= expected then
       return 'the step ' .. request[1] .. ' has changed the expiry time of ' .. key
+    end
+  end
+end
+
+-- What a transaction writes to a key after its eviction is only a fragment.
+local function check_doomed_keys()
+  for key, lock_hash in pairs(doomed) do
+    if not read_field(lock_hash, key) and shard_of(slot_of(key)) == shard then
+      change(doomed, key, nil)
+      step_violation = step_violation or data[key] and key .. ' has returned from its eviction'
+    end
+  end
+end
+
+local function local_keys()
+  local names = {}
+  for key in pairs(data) do
+    names[#names + 1] = shard_of(slot_of(key)) == shard and key or nil
+  end
+  table.sort(names)
+  return names
+end
+
+-- Lets the module use a shard outside of a step. Returns the shard's keys.
+function model.begin_event(target)
+  shard, undo, request = target, {}, { 'event', '', '' }
+  return local_keys()
+end
+
+function model.end_event()
+  table.insert(backlogs[shard], undo)
+end
+
+-- Evicts the key that `choice` selects, and returns its name. Returns nil if the shard is empty.
+function model.evict(choice)
+  local names = local_keys()
+  local victim = names[choice % math.max(#names, 1) + 1]
+  for _, name in ipairs(names) do
+    for key in pairs(string.find(name, '}locks$') and data[name] or {}) do
+      if (victim == name or victim == key) and data[key] and not string.find(key, '^keyway:') then
+        change(doomed, key, name)
+      end
+    end
+  end
+  if victim then
+    evicted_locks = string.find(victim, '}locks$') and data[victim] or {}
+    keyed.EVICT(victim)
+  end
+  return victim
+end
+
+-- A replica that is promoted at this point never applies the writes that the evicted locks stood for.
+function model.check_eviction()
+  for key in pairs(evicted_locks) do
+    if data[key] and not string.find(key, '^keyway:') then
+      step_violation = step_violation or key .. ' would be stale after a failover'
     end
   end
 end
@@ -362,6 +433,7 @@ function model.run(target, sha1, args, command)
   args = string.match(encode(request), '^.-\n(.*)')
   globals.ARGV = { args, command }
   local reply = sha1 == '' and run_in_module(false, command, args) or encode(scripts[sha1]())
+  check_doomed_keys()
   if undo[1] then
     table.insert(backlogs[shard], undo)
   end
@@ -417,7 +489,7 @@ end
 --
 -- Transaction N appends "N " to its first key, then to its second key, and then to the first one again. If its second
 -- call fails because of a deadlock, it appends "-N " instead. So each value is the history of its key. If the
--- key has expired, its history starts with the value that it had then.
+-- key has expired, its history starts with the value that it had then. The same goes for evictions.
 
 local histories
 
@@ -491,6 +563,13 @@ local function check_read(read)
   local first, second = string.match(read.reply, '^%*2\r\n%$%d+\r\n(.-)\r\n%$%d+\r\n(.-)\r\n$')
   first = first or string.match(read.reply, '^%$%d+\r\n(.-)\r\n$')
   local values = { [read.first] = with_expired_part(read.first, first), [read.second] = with_expired_part(read.second, second) }
+  for key, value in pairs(values) do
+    -- A miss is always allowed. A hit stands for the history up to its end.
+    if evicted[key] then
+      local _, last = string.find(' ' .. histories[key], ' ' .. value, 1, true)
+      values[key] = value ~= '' and last and string.sub(histories[key], 1, last - 1) or nil
+    end
+  end
   for number, txn in ipairs(txns) do
     if txn.writes and values[txn.first] and count(values[txn.first], number) + count(values[txn.first], -number) == 1 then
       return 'a read saw only the first write of transaction ' .. number
@@ -509,7 +588,7 @@ local function has_had(key, length, pattern)
   local function matches(value)
     return value and #value >= tonumber(length) and string.find(string.sub(value, 1, length), pattern .. '$')
   end
-  return not length or matches(data[key]) or matches(expired[key])
+  return not length or evicted[key] or matches(data[key]) or matches(expired[key])
 end
 
 local function check_write(number, txn)
@@ -590,6 +669,9 @@ function model.check()
     elseif not string.find(key, '}ended:') then
       return key .. ' was left behind'
     end
+  end
+  for key, lost in pairs(evicted) do
+    histories[key] = lost .. (data[key] or '')
   end
   for number, txn in ipairs(txns) do
     local violation = string.find(txn.reply, '^%-ERR') and txn.reply
