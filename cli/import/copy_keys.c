@@ -18,7 +18,7 @@
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
-enum { UNKNOWN_BYTES = 1024 * 1024, REPEATS_MAX = 10, ATTEMPTS_IN_PARTS = 2, THROTTLE_MAX_US = 1000 * 1000 };
+enum { UNKNOWN_BYTES = 1024 * 1024, REPEATS_MAX = 10, ATTEMPTS_IN_PARTS = 3, THROTTLE_MAX_US = 1000 * 1000 };
 
 static void requeue(const struct kw_import_key *key) {
     kw_import_invalidate(key, key->is_late);
@@ -137,10 +137,38 @@ void kw_import_charge(struct kw_import *import, uint64_t begun_us) {
     import->resume_us = now_us + (pause_us < THROTTLE_MAX_US ? pause_us : THROTTLE_MAX_US);
 }
 
+static void clear_read(struct kw_rebuild *job) {
+    kw_str_clear(&job->read);
+    job->read_count = 0;
+}
+
+static void free_replies(struct kw_rebuild *job) {
+    while (job->earlier_count > 0) freeReplyObject(job->earlier[--job->earlier_count]);
+    kw_free(job->earlier);
+    freeReplyObject(job->reply);
+    freeReplyObject(job->ttl);
+    job->earlier = NULL;
+    job->reply = job->ttl = NULL;
+}
+
+/* Returns NULL if all of the job's reads have succeeded. */
+static const char *find_read_error(const struct kw_rebuild *job) {
+    for (size_t i = 0; i < job->earlier_count; i++) {
+        if (job->earlier[i]->type == REDIS_REPLY_ERROR) return job->earlier[i]->str;
+    }
+    const char *otherwise = job->ttl->type == REDIS_REPLY_INTEGER ? NULL : "unexpected reply";
+    return kw_redis_error(job->reply, kw_redis_error(job->ttl, otherwise));
+}
+
 /* Sets each job's replies, and the source's offsets before and after the reads. */
 static bool read_round(struct kw_import *import, struct kw_rebuild *jobs, unsigned count,
                        unsigned long long offsets[2]) {
     const struct kw_import_key *first = jobs[0].key;
+    for (struct kw_rebuild *job = jobs; job < jobs + count; job++) {
+        if (job->done || job->prepare == NULL) continue;
+        clear_read(job);
+        job->prepare(job);
+    }
     uint64_t begun_us = kw_clock_us();
     (void)redisAppendCommand(first->from, "INFO replication");
     for (const struct kw_rebuild *job = jobs; job < jobs + count; job++) {
@@ -153,10 +181,9 @@ static bool read_round(struct kw_import *import, struct kw_rebuild *jobs, unsign
     offsets[0] = kw_import_receive_offset(first);
     for (struct kw_rebuild *job = jobs; job < jobs + count; job++) {
         if (job->done) continue;
-        if (job->reads_twice) {
-            freeReplyObject(job->saved);
-            job->saved = kw_import_source_reply(first);
-        }
+        if (job->read_count > 1) job->earlier = kw_calloc(job->read_count - 1, sizeof(redisReply *));
+        while (job->earlier_count + 1 < job->read_count)
+            job->earlier[job->earlier_count++] = kw_import_source_reply(first);
         job->reply = kw_import_source_reply(first);
         job->ttl = kw_import_source_reply(first);
     }
@@ -181,26 +208,28 @@ static void watch(struct kw_rebuild *job) {
 static void handle_reply(struct kw_rebuild *job) {
     KW_ASSERT(!job->done);
     struct kw_import_key *key = job->key, *own = kw_import_tracked(key);
-    bool is_exact = own != NULL && !own->was_changed;
-    if (job->reply->type == REDIS_REPLY_ERROR || job->ttl->type != REDIS_REPLY_INTEGER) {
-        on_read_error(job, kw_redis_error(job->reply, kw_redis_error(job->ttl, "unexpected reply")));
+    job->is_exact = own != NULL && !own->was_changed;
+    const char *error = find_read_error(job);
+    if (error != NULL) {
+        on_read_error(job, error);
         return;
     }
     if (job->only_groups) {
         if (own == NULL) requeue(key);
         job->done = kw_import_set_find(&key->source->changed, key) != NULL;
-    } else if (!is_exact) {
+    } else if (own == NULL || (!job->is_exact && job->board == NULL)) {
         if ((own != NULL || !job->has_written) && job->repeats++ < REPEATS_MAX) return;
         if (own != NULL) kw_import_invalidate(key, kw_import_is_late(key->source));
         job->done = job->spoiled = job->in_parts;
     }
     if (job->done) return;
     job->repeats = 0;
-    kw_str_clear(&job->read);
+    clear_read(job);
     job->handler(job, job->reply);
     if (job->has_written) key->is_late = false; /* until it is complete, the copy lacks earlier writes too */
     own = kw_import_tracked(key);
     if (own != NULL && job->has_written) own->state = job->has_field_ttls ? KW_IMPORT_UNWRITTEN : KW_IMPORT_PARTIAL;
+    if (own != NULL && job->has_written && job->follow != NULL) own->rebuild = job;
 }
 
 /* Runs once the target has acknowledged the entire key. */
@@ -217,9 +246,23 @@ static void on_written(struct kw_rebuild *job) {
         return;
     }
     own->state = KW_IMPORT_EXACT;
+    own->rebuild = NULL;
     own->size = job->size;
     /* A replica hides a key that has expired by its own clock, although its primary may still change it. */
     own->is_volatile = job->ttl->integer >= 0 || (job->ttl->integer == KW_IMPORT_MISSING && !key->source->is_primary);
+}
+
+/* A failure of the target must not count as a spoiled attempt, because the last of those blocks the source. */
+static void end_round(struct kw_rebuild *job) {
+    if (job->key->reason != NULL && (!job->done || job->spoiled)) {
+        job->done = true;
+        job->spoiled = false;
+        on_write_error(job);
+    } else if (!job->done && job->read.len == 0 && job->prepare == NULL) {
+        job->done = true;
+        on_written(job);
+    }
+    free_replies(job);
 }
 
 /* Returns true if a job needs another round. */
@@ -237,14 +280,8 @@ static bool run_round(struct kw_import *import, struct kw_rebuild *jobs, unsigne
     }
     kw_import_flush(import->job);
     for (struct kw_rebuild *job = jobs; job < jobs + count; job++) {
-        if (!job->done && (job->key->reason != NULL || job->read.len == 0)) {
-            job->done = true;
-            (job->key->reason != NULL ? on_write_error : on_written)(job);
-        }
+        end_round(job);
         more = more || !job->done;
-        freeReplyObject(job->reply);
-        freeReplyObject(job->ttl);
-        job->reply = job->ttl = NULL;
     }
     return more;
 }
@@ -270,14 +307,15 @@ static void show_parts(const struct kw_rebuild *job) {
 
 /* Returns true if the batch is a large key whose parts were spoiled. */
 static bool copy_batch(struct kw_import *import, struct kw_import_key *const *keys, const size_t *sizes, unsigned count,
-                       bool allows_parts) {
+                       unsigned attempt) {
     KW_ASSERT(count > 0);
     struct kw_rebuild *jobs = kw_calloc(count, sizeof(*jobs));
     for (unsigned i = 0; i < count; i++) {
         jobs[i] = (struct kw_rebuild){.key = keys[i], .size = sizes[i], .begun_ms = kw_clock_ms()};
         jobs[i].only_groups = kw_import_tracked(keys[i]) != NULL;
         if (jobs[i].only_groups) jobs[i].size = 0;
-        jobs[i].in_parts = allows_parts && jobs[i].size >= KW_IMPORT_LARGE_BYTES;
+        jobs[i].is_retry = attempt > 1;
+        jobs[i].in_parts = attempt <= ATTEMPTS_IN_PARTS && jobs[i].size >= KW_IMPORT_LARGE_BYTES;
         kw_rebuild_start(&jobs[i]);
     }
     if (jobs[0].size >= KW_IMPORT_LARGE_BYTES && kw_import_may_continue(import->job)) announce_large_key(&jobs[0]);
@@ -287,7 +325,10 @@ static bool copy_batch(struct kw_import *import, struct kw_import_key *const *ke
         if ((!job->done && !job->only_groups) || kw_import_failed(import->job)) requeue(job->key);
         kw_str_deinit(&job->read);
         freeReplyObject(job->saved);
-        kw_free(job->stream);
+        kw_rebuild_stream_free(job->stream);
+        kw_rebuild_board_free(job->board);
+        struct kw_import_key *own = job->follow != NULL ? kw_import_tracked(job->key) : NULL;
+        if (own != NULL && own->rebuild == job) requeue(job->key); /* the copy is partial */
     }
     bool spoiled = jobs[0].spoiled;
     kw_free(jobs);
@@ -310,8 +351,6 @@ void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys,
              to < count && keys[to]->from == keys[from]->from && bytes + sizes[to] <= KW_IMPORT_BATCH_BYTES; to++)
             bytes += sizes[to];
         /* The last resort reads the value with one command, which blocks the source. */
-        for (unsigned attempt = 1;
-             copy_batch(import, keys + from, sizes + from, to - from, attempt <= ATTEMPTS_IN_PARTS);)
-            attempt++;
+        for (unsigned attempt = 1; copy_batch(import, keys + from, sizes + from, to - from, attempt);) attempt++;
     }
 }

@@ -1,12 +1,14 @@
 /*
  * The data types that an import or export can copy. DUMP and RESTORE copy any type that the target can read. Otherwise,
- * and for large keys, the table `types` has the commands for each type. Streams are in data_types_stream.c.
+ * and for large keys, the table `types` has the commands for each type. Streams, large lists and trimmed sorted sets
+ * have their own files.
  */
 #include "cli/import/data_types.h"
 
 #include <stdarg.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/resp/command_writer.h"
 #include "cluster/redis_reply.h"
 
@@ -51,7 +53,7 @@ void kw_rebuild_format(struct kw_str *out, const char *format, ...) {
 
 void kw_rebuild_read(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format, ...) {
     va_list args;
-    job->reads_twice = job->read.len > 0;
+    job->read_count++;
     va_start(args, format);
     append_command(&job->read, format, args);
     va_end(args);
@@ -67,6 +69,27 @@ void kw_rebuild_write(struct kw_rebuild *job, const char *format, ...) {
     KW_ASSERT(len > 0);
     kw_import_write(job->key, KW_IMPORT_WRITE_COPY, command, (size_t)len);
     redisFreeCommand(command);
+}
+
+const redisReply *kw_rebuild_ask(struct kw_rebuild *job, const char *format, ...) {
+    struct kw_import_key *key = job->key;
+    va_list args;
+    kw_import_flush(key->source->job);
+    va_start(args, format);
+    (void)redisvAppendCommand(key->to, format, args);
+    va_end(args);
+    freeReplyObject(job->saved);
+    job->saved = kw_import_target_reply(key);
+    const char *error = kw_redis_error(job->saved, job->saved == NULL ? "no response" : NULL);
+    if (job->saved == NULL || kw_redis_is_error(job->saved, "INDOUBT")) key->source->job->in_doubt = true;
+    if (error != NULL && key->reason == NULL) key->reason = kw_strdup(error);
+    return error == NULL ? job->saved : NULL;
+}
+
+void kw_rebuild_format_for_copy(struct kw_str *out, const struct kw_rebuild *job, const char *command,
+                                const struct kw_arg *argv, size_t argc) {
+    kw_resp_command_start(out, argc, "%s %.*s", command, (int)job->key->copy_len, job->key->copy);
+    kw_resp_args(out, argv, argc);
 }
 
 void kw_rebuild_format_lookup(struct kw_str *out, const char *command, struct kw_arg key, const redisReply *elements,
@@ -93,8 +116,14 @@ void kw_rebuild_replace(struct kw_rebuild *job) {
     job->has_written = true;
 }
 
+void kw_rebuild_spoil(struct kw_rebuild *job) {
+    kw_import_invalidate(job->key, job->key->is_late);
+    job->done = job->spoiled = true;
+}
+
 void kw_rebuild_finish(struct kw_rebuild *job) {
     const struct kw_import_key *key = job->key;
+    job->prepare = NULL;
     if (job->ttl->integer == KW_IMPORT_MISSING)
         kw_rebuild_write(job, "UNLINK %b", key->copy, key->copy_len);
     else if (job->ttl->integer != KW_IMPORT_NO_TTL)
@@ -142,10 +171,8 @@ static void read_value(struct kw_rebuild *job, const char *cursor) {
     else if (type->scan != NULL)
         kw_rebuild_read(job, on_elements, "%s %b %s COUNT %d", type->scan, key->name, key->len, cursor,
                         (int)job->batch);
-    else if (type->handler == on_string)
-        kw_rebuild_read(job, on_string, "GETRANGE %b %llu %llu", key->name, key->len, first, first + PART_BYTES - 1);
     else
-        kw_rebuild_read(job, on_elements, "LRANGE %b %llu %llu", key->name, key->len, first, first + job->batch - 1);
+        kw_rebuild_read(job, on_string, "GETRANGE %b %llu %llu", key->name, key->len, first, first + PART_BYTES - 1);
 }
 
 static void on_string(struct kw_rebuild *job, const redisReply *reply) {
@@ -163,8 +190,8 @@ static void on_string(struct kw_rebuild *job, const redisReply *reply) {
         kw_rebuild_finish(job);
 }
 
-/* Adds the elements with short commands. Scores are passed on as text, which is exact. Returns the bytes written. */
-static size_t write_elements(struct kw_rebuild *job, const redisReply *list) {
+/* Scores are passed on as text, which is exact. */
+size_t kw_rebuild_write_elements(struct kw_rebuild *job, const redisReply *list) {
     size_t step = job->type->step, count = kw_redis_len(list) / step * step, total = 0;
     size_t swap = strcmp(job->type->add, "ZADD") == 0; /* it takes the score first */
     struct kw_str out = {0};
@@ -183,13 +210,13 @@ static size_t write_elements(struct kw_rebuild *job, const redisReply *list) {
 }
 
 static const redisReply *elements_of(const struct kw_rebuild *job, const redisReply *reply) {
-    return job->in_parts && job->type->scan != NULL ? kw_redis_at(reply, 1) : reply;
+    return job->in_parts ? kw_redis_at(reply, 1) : reply;
 }
 
 /* Reads the part that follows `reply`, or finishes. */
 static void continue_after(struct kw_rebuild *job, const redisReply *reply) {
     const char *cursor = kw_redis_string(kw_redis_at(reply, 0));
-    if (job->in_parts && (job->type->scan != NULL ? strcmp(cursor, "0") != 0 : kw_redis_len(reply) > 0))
+    if (job->in_parts && strcmp(cursor, "0") != 0)
         read_value(job, cursor);
     else
         kw_rebuild_finish(job);
@@ -216,7 +243,7 @@ static void on_elements(struct kw_rebuild *job, const redisReply *reply) {
     const redisReply *elements = elements_of(job, reply);
     bool reads_ttls = key->source->has_field_ttls && strcmp(job->type->name, "hash") == 0;
     kw_rebuild_replace(job);
-    size_t bytes = write_elements(job, elements);
+    size_t bytes = kw_rebuild_write_elements(job, elements);
     kw_rebuild_adjust_batch(job, bytes);
     if (reads_ttls && job->batch > PART_FIELDS) job->batch = PART_FIELDS;
     if (!reads_ttls || bytes == 0) {
@@ -224,6 +251,7 @@ static void on_elements(struct kw_rebuild *job, const redisReply *reply) {
         return;
     }
     kw_rebuild_format_lookup(&job->read, "HPEXPIRETIME", (struct kw_arg){key->name, key->len}, elements, 2);
+    job->read_count = 1;
     job->handler = on_field_expiries;
     freeReplyObject(job->saved);
     job->saved = job->reply;
@@ -250,7 +278,11 @@ static void on_type(struct kw_rebuild *job, const redisReply *reply) {
     if (job->in_parts && job->type != NULL)
         job->length = (size_t)kw_redis_int(
             kw_import_ask_source(key->source, key->from, job->type->length, key->name, key->len), 0);
-    if (job->type != NULL) {
+    if (job->in_parts && strcmp(name, "list") == 0) {
+        kw_rebuild_list_start(job);
+    } else if (job->in_parts && job->is_retry && strcmp(name, "zset") == 0) {
+        kw_rebuild_board_start(job); /* it costs the source a read for each write, which most sorted sets do not need */
+    } else if (job->type != NULL) {
         read_value(job, "0");
     } else if (strcmp(name, "none") == 0) {
         kw_rebuild_replace(job);

@@ -5,8 +5,8 @@
  *   2. Create each group with its consumers and pending entries.
  *   3. Remove the placeholders, and set the counters that the earlier steps have changed.
  *
- * One reply has all of a small stream. The entries of a large one are read with XRANGE, while clients append, trim and
- * consume. The last of them are read in the same round as the reply for steps 2 and 3.
+ * One reply has all of a small stream. The entries of a large one are read with XRANGE, while clients append, trim,
+ * delete and consume. The last of them are read in the same round as the reply for steps 2 and 3.
  */
 #include <stdlib.h>
 
@@ -23,17 +23,23 @@ struct entry_id {
 };
 
 struct kw_rebuild_stream {
-    size_t count, next;    /* `next` is the first of `ids` that step 1 has not passed */
-    struct entry_id last;  /* the highest ID on the target */
-    long long limit;       /* the COUNT for XINFO, which applies to entries and to pending entries; 0 means all */
+    size_t count, next;   /* `next` is the first of `ids` that step 1 has not passed */
+    struct entry_id last; /* the highest ID on the target */
+    long long limit;      /* the COUNT for XINFO, which applies to entries and to pending entries; 0 means all */
+    /* Arrays of struct entry_id: what XDEL has removed after and before step 1 reached it. */
+    struct kw_str deleted, missed;
     struct entry_id ids[]; /* those that were pending in any group when the copy began, in order */
 };
 
-static struct entry_id parse_id(const redisReply *reply) {
+static struct entry_id parse_id_text(const char *text) {
     char *end;
-    struct entry_id id = {.ms = strtoull(kw_redis_string(reply), &end, 10)};
+    struct entry_id id = {.ms = strtoull(text, &end, 10)};
     if (*end == '-') id.sequence = strtoull(end + 1, NULL, 10);
     return id;
+}
+
+static struct entry_id parse_id(const redisReply *reply) {
+    return parse_id_text(kw_redis_string(reply));
 }
 
 static int compare_ids(const void *left, const void *right) {
@@ -94,6 +100,18 @@ static size_t add_entries(struct kw_rebuild *job, const redisReply *entries) {
         job->stream->last = id;
     }
     return bytes;
+}
+
+/* A deleted entry may be pending, so it stays as a placeholder until step 3. */
+static bool follow_deletion(struct kw_rebuild *job, const struct kw_arg *argv, size_t argc) {
+    struct kw_rebuild_stream *stream = job->stream;
+    if (!kw_arg_is(&argv[0], "xdel")) return false;
+    for (size_t i = 2; i < argc; i++) {
+        struct entry_id id = parse_id_text(argv[i].data);
+        kw_str_append(compare_ids(&id, &stream->last) <= 0 ? &stream->deleted : &stream->missed, (const char *)&id,
+                      sizeof(id));
+    }
+    return true;
 }
 
 /* ---- Groups */
@@ -158,6 +176,9 @@ static void finish(struct kw_rebuild *job, const redisReply *info) {
         if (id->has_placeholder && !is_trimmed(id, info))
             kw_rebuild_write(job, "XDEL %b %llu-%llu", key->copy, key->copy_len, id->ms, id->sequence);
     }
+    const struct entry_id *deleted = (const void *)stream->deleted.data;
+    for (size_t i = 0; i < stream->deleted.len / sizeof(*deleted); i++)
+        kw_rebuild_write(job, "XDEL %b %llu-%llu", key->copy, key->copy_len, deleted[i].ms, deleted[i].sequence);
     /* Unlike XDEL, trimming does not raise the highest deleted ID, which XSETID cannot reset to 0-0. */
     kw_rebuild_write(job, "XTRIM %b MAXLEN %lld", key->copy, key->copy_len, kw_redis_map_int(info, "length", 0));
     kw_rebuild_write(job, "XSETID %b %s ENTRIESADDED %lld MAXDELETEDID %s", key->copy, key->copy_len,
@@ -185,14 +206,17 @@ static bool is_truncated(struct kw_rebuild_stream *stream, const redisReply *inf
     return true;
 }
 
-/* Returns true if an entry was delivered and trimmed during the copy, so that the target may never have had it. */
-static bool lacks_placeholder(const struct kw_rebuild_stream *stream, const redisReply *info) {
+/* Returns true if an entry was delivered and removed during the copy, so that the target may never have had it. */
+static bool lacks_placeholder(struct kw_rebuild_stream *stream, const redisReply *info) {
+    size_t missed = stream->missed.len / sizeof(struct entry_id);
+    if (missed > 0) qsort(stream->missed.data, missed, sizeof(struct entry_id), compare_ids);
     const redisReply *groups = kw_redis_map_get(info, "groups");
     KW_REDIS_FOREACH (group, groups) {
         const redisReply *rows = kw_redis_map_get(group, "pending");
         KW_REDIS_FOREACH (row, rows) {
             struct entry_id id = parse_id(kw_redis_at(row, PENDING_ID));
-            if (!is_trimmed(&id, info)) break;
+            bool is_missed = missed > 0 && bsearch(&id, stream->missed.data, missed, sizeof(id), compare_ids) != NULL;
+            if (!is_missed && !is_trimmed(&id, info)) continue;
             if (bsearch(&id, stream->ids, stream->count, sizeof(id), compare_ids) == NULL) return true;
         }
     }
@@ -201,12 +225,6 @@ static bool lacks_placeholder(const struct kw_rebuild_stream *stream, const redi
 
 static bool tracks_producers(const redisReply *info) {
     return kw_redis_map_int(info, "iids-tracked", 0) > 0;
-}
-
-/* Ends this attempt. The last one reads the stream with one command. */
-static void spoil(struct kw_rebuild *job) {
-    kw_import_invalidate(job->key, job->key->is_late);
-    job->done = job->spoiled = true;
 }
 
 static kw_rebuild_handler on_part, on_last_part;
@@ -226,13 +244,13 @@ static void on_part(struct kw_rebuild *job, const redisReply *entries) {
     read_part(job, is_short);
 }
 
-/* `job->saved` has the entries. */
+/* The earlier reply has the entries. */
 static void on_last_part(struct kw_rebuild *job, const redisReply *info) {
-    if (!kw_redis_is(job->saved, REDIS_REPLY_ARRAY) || tracks_producers(info) || lacks_placeholder(job->stream, info)) {
-        spoil(job);
+    if (tracks_producers(info) || lacks_placeholder(job->stream, info)) {
+        kw_rebuild_spoil(job);
         return;
     }
-    (void)add_entries(job, job->saved);
+    (void)add_entries(job, job->earlier[0]);
     if (is_truncated(job->stream, info))
         read_part(job, true);
     else
@@ -256,7 +274,7 @@ static void begin(struct kw_rebuild *job, const redisReply *info) {
 
 static void on_first_info(struct kw_rebuild *job, const redisReply *info) {
     if (tracks_producers(info) && job->in_parts)
-        spoil(job);
+        kw_rebuild_spoil(job);
     else if (tracks_producers(info))
         job->key->reason =
             kw_strdup("it tracks idempotent producers (XADD IDMP), whose state cannot be copied without DUMP");
@@ -271,5 +289,13 @@ void kw_rebuild_stream_start(struct kw_rebuild *job) {
     job->is_stream = true;
     job->stream = kw_calloc(1, sizeof(*job->stream));
     job->stream->limit = job->in_parts ? 1 : 0;
+    job->follow = follow_deletion;
     read_info(job, on_first_info);
+}
+
+void kw_rebuild_stream_free(struct kw_rebuild_stream *stream) {
+    if (stream == NULL) return;
+    kw_str_deinit(&stream->deleted);
+    kw_str_deinit(&stream->missed);
+    kw_free(stream);
 }

@@ -36,7 +36,7 @@ enum { KW_IMPORT_DEFAULT_SHARE = 30 };                  /* percent */
 /* How much of a tracked key has been written to the target. */
 enum kw_import_copy_state {
     KW_IMPORT_UNWRITTEN, /* no command can be replayed */
-    KW_IMPORT_PARTIAL,   /* commands that change only the elements that they name can be replayed */
+    KW_IMPORT_PARTIAL,   /* `rebuild` follows commands, or those that name their elements are replayed */
     KW_IMPORT_EXACT,
 };
 
@@ -65,8 +65,9 @@ struct kw_import_key {
     bool was_changed; /* set by every replayed command */
     bool is_blocked;  /* one of its writes is held, so later ones must be too */
     enum kw_import_copy_state state;
-    size_t size;  /* bytes: its memory usage when it was copied, plus the commands since */
-    size_t added; /* at least as many as the elements that those commands have added to a list */
+    struct kw_rebuild *rebuild; /* borrowed; the copy in progress if it follows commands itself, or NULL */
+    size_t size;                /* bytes: its memory usage when it was copied, plus the commands since */
+    size_t added;               /* at least as many as the elements that those commands have added to a list */
 
     /* For a key that is being compared. */
     const char *mismatch; /* static; the result of the last comparison, or NULL if both sides were equal */

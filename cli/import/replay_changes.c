@@ -7,6 +7,7 @@
 
 #include "base/alloc.h"
 #include "base/resp/command_writer.h"
+#include "cli/import/data_types.h"
 #include "cli/import/job.h"
 #include "cluster/catalog/command.h"
 #include "cluster/redis_reply.h"
@@ -123,10 +124,18 @@ static bool is_unlimited_xadd(const struct kw_arg *argv, size_t argc) {
     return !has_option(argv, id, 2, "maxlen minid");
 }
 
-/* The last part has the TTL, and a stream's groups, new entries and length. ACKED does not trim only the oldest. */
+/* The last part has the TTL, a string's end, and a stream's groups, new entries and length. ACKED does not trim only
+ * the oldest. */
 static bool is_copied_with_last_part(const struct kw_arg *argv, size_t argc) {
     if (is_one_of(&argv[0], "xadd xtrim")) return !has_option(argv, argc, 2, "acked");
-    return is_one_of(&argv[0], "pexpireat persist xgroup xclaim xack");
+    return is_one_of(&argv[0], "pexpireat persist append xgroup xclaim xack");
+}
+
+/* Such a command keeps equal elements equal. An increment of BITFIELD can carry over from bytes that are not copied
+ * yet. */
+static bool is_elementwise(const struct kw_arg *argv, size_t argc) {
+    if (kw_arg_is(&argv[0], "bitfield")) return !has_option(argv, argc, 2, "incrby");
+    return is_one_of(&argv[0], "zadd zincrby zrem hset hmset hsetnx hincrby hdel sadd srem setbit setrange");
 }
 
 /* Sends the command with the copy's name at the positions in the bit mask `keys`. That may free `key`. */
@@ -150,13 +159,17 @@ static void send_command(struct kw_import_key *key, enum kw_import_write_kind ki
 static void replay_as(enum kw_import_write_kind kind, struct kw_import *import, int database, const struct kw_arg *argv,
                       size_t argc, unsigned keys) {
     KW_ASSERT(keys != 0 && database != KW_IMPORT_UNKNOWN);
-    static const char elementwise[] = "zadd zincrby zrem hset hmset hsetnx hincrby hdel sadd srem setbit setrange";
     struct kw_arg name = argv[__builtin_ctz(keys)];
     struct kw_import_key *key = kw_import_find_tracked(import, (unsigned)database, name);
     bool is_set = kw_arg_is(&argv[0], "set");
     bool is_skipped = key != NULL && key->state == KW_IMPORT_PARTIAL && is_copied_with_last_part(argv, argc);
+    if (key != NULL && key->rebuild != NULL && !is_skipped) {
+        key->was_changed = true;
+        if (!key->rebuild->follow(key->rebuild, argv, argc)) queue_change(import, database, name);
+        return;
+    }
     if (key == NULL || key->state == KW_IMPORT_UNWRITTEN ||
-        (key->state == KW_IMPORT_PARTIAL && !is_skipped && !is_one_of(&argv[0], elementwise))) {
+        (key->state == KW_IMPORT_PARTIAL && !is_skipped && !is_elementwise(argv, argc))) {
         queue_change(import, database, name);
         return;
     }
@@ -186,7 +199,17 @@ static void replay_list_move(struct kw_import *import, int database, const struc
     bool from_left = argc == 5 && kw_arg_is(&argv[3], "left"), to_left = argc != 5 || kw_arg_is(&argv[4], "left");
     const struct kw_arg pop[] = {kw_arg_of(from_left ? "LPOP" : "RPOP"), argv[1]};
     const struct kw_arg push[] = {kw_arg_of(to_left ? "LPUSH" : "RPUSH"), argv[2]};
-    if (kw_arg_same(argv[1], argv[2])) {
+    struct kw_import_key *to = kw_import_find_tracked(import, (unsigned)database, argv[2]);
+    bool is_partial = to != NULL && to->rebuild != NULL && to->rebuild->is_list;
+    if (is_partial && !to_left) { /* a later part has the element */
+        replay(import, database, pop, KW_ARRAY_LEN(pop), 1U << 1);
+        replay(import, database, push, KW_ARRAY_LEN(push), 1U << 1);
+    } else if (is_partial && is_exact(import, database, argv[1])) {
+        replay(import, database, push, KW_ARRAY_LEN(push), 1U << 1); /* only counts the element */
+        replay_as(KW_IMPORT_WRITE_POP, import, database, pop, KW_ARRAY_LEN(pop), 1U << 1);
+        send_command(to, KW_IMPORT_WRITE_PUSH, push, KW_ARRAY_LEN(push), 1U << 1);
+        kw_import_flush(import->job); /* the next write to the parts would overtake the held push */
+    } else if (kw_arg_same(argv[1], argv[2])) {
         replay(import, database, argv, argc, 1U << 1 | 1U << 2);
     } else if (is_exact(import, database, argv[1]) && is_exact(import, database, argv[2])) {
         replay_as(KW_IMPORT_WRITE_POP, import, database, pop, KW_ARRAY_LEN(pop), 1U << 1);

@@ -107,7 +107,6 @@ class Live(Leaderboard, harness.ProxyTest):
         self.assertRegex(self.run_cli(0, command="import verify"), r"Key visitors: 5\d{4} elements compared")
 
     def test_large_keys_that_change_while_they_are_copied(self):
-        """The changes of the hash can be replayed on its parts. Those of the list cannot."""
         self.fill("'HSET', 'hash', i, member", 9000, "v" * 4000)
         self.fill("'RPUSH', 'queue', member", 9000, "v" * 4000)
         r = random.Random(harness.SEED)
