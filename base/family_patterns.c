@@ -22,20 +22,31 @@ static bool has_at(struct kw_arg name, size_t at, struct kw_arg part) {
 static bool matches_from(const struct kw_pattern *pattern, struct kw_arg name, size_t from, size_t gap,
                          struct kw_tag_range *tag) {
     size_t rest = from + pattern->tag.len + gap;
+    bool may_end_at_tag = pattern->flags & KW_PATTERN_LEARNED; /* its shapes decide */
     if (!has_at(name, from, pattern->tag)) return false;
     if (pattern->flags & KW_PATTERN_WILDCARD) {
         const char *end = pattern->after.len ? memchr(name.data + from, pattern->after.data[0], name.len - from)
                                              : name.data + name.len;
+        if (!end && may_end_at_tag) end = name.data + name.len;
         if (!end || end <= name.data + rest || name.data[from] == '}') return false;
         rest = (size_t)(end - name.data);
     }
     *tag = (struct kw_tag_range){from, rest - gap};
+    if (may_end_at_tag && rest == name.len) return true;
     return has_at(name, rest, pattern->after) &&
            (pattern->flags & KW_PATTERN_OPEN || name.len == rest + pattern->after.len);
 }
 
+/* Returns the text between the # at `mark` and the next colon. */
+static struct kw_arg field_after(struct kw_arg shape, size_t mark) {
+    size_t end = mark + 1;
+    while (end < shape.len && shape.data[end] != ':') end++;
+    return (struct kw_arg){shape.data + mark + 1, end - mark - 1};
+}
+
 static bool has_shape(struct kw_arg shape, struct kw_arg text) {
     size_t at = 0;
+    if (text.len == 0) return shape.len == 1 && shape.data[0] == '=';
     for (size_t i = 0; i < shape.len; i++) {
         if (shape.data[i] == '*') {
             struct kw_arg end = {shape.data + i + 1, shape.len - i - 1};
@@ -43,6 +54,7 @@ static bool has_shape(struct kw_arg shape, struct kw_arg text) {
         }
         if (shape.data[i] == '%' || shape.data[i] == '#') {
             while (at < text.len && text.data[at] != ':') at++;
+            if (shape.data[i] == '#') i += field_after(shape, i).len;
         } else if (at == text.len || text.data[at++] != shape.data[i]) {
             return false;
         }
@@ -185,7 +197,9 @@ size_t kw_patterns_size(struct kw_arg encoded) {
 
 /* Writes the literal text with which a pattern's names or its stored names start. Returns its length. */
 static size_t write_head(const struct kw_pattern *pattern, bool stored, char head[HEAD_MAX]) {
-    const struct kw_arg parts[] = {pattern->before, {"{", stored}, pattern->tag, {"}", stored}, pattern->after};
+    const struct kw_arg empty = {"", 0};
+    struct kw_arg after = kw_shapes_find(pattern->learned.shapes, empty).data ? empty : pattern->after;
+    const struct kw_arg parts[] = {pattern->before, {"{", stored}, pattern->tag, {"}", stored}, after};
     size_t length = 0, part_count = pattern->flags & KW_PATTERN_WILDCARD ? 2 : sizeof(parts) / sizeof(*parts);
     for (const struct kw_arg *part = parts; part < parts + part_count; part++) {
         for (size_t i = 0; i < part->len && length < HEAD_MAX; i++) head[length++] = part->data[i];
@@ -290,12 +304,13 @@ const struct kw_pattern *kw_patterns_find_reserved(const struct kw_patterns *pat
     return find_first(&(struct search){.patterns = patterns, .name = stored}, reserves);
 }
 
-bool kw_patterns_names_job(const struct kw_patterns *patterns, struct kw_arg name) {
+struct kw_arg kw_patterns_job_field(const struct kw_patterns *patterns, struct kw_arg name) {
     struct kw_tag_range tag;
     const struct kw_pattern *pattern = kw_patterns_find(patterns, name, &tag);
-    if (!pattern || !(pattern->flags & KW_PATTERN_LEARNED)) return false;
+    if (!pattern || !(pattern->flags & KW_PATTERN_LEARNED)) return (struct kw_arg){NULL, 0};
     struct kw_arg shape = kw_shapes_find(pattern->learned.shapes, after_tag(name, tag));
-    return shape.data && memchr(shape.data, '#', shape.len);
+    const char *mark = shape.data ? memchr(shape.data, '#', shape.len) : NULL;
+    return mark ? field_after(shape, (size_t)(mark - shape.data)) : (struct kw_arg){NULL, 0};
 }
 
 struct kw_arg kw_patterns_store(const struct kw_patterns *patterns, struct kw_arg name, char *buffer) {

@@ -38,7 +38,7 @@ enum {
     KW_SHARE_ALL = 255,
 };
 
-/* The rest of a learned pattern. It looks at the text of a name after the tag. */
+/* The rest of a learned pattern. It looks at the text of a name after the tag, which can be empty. */
 struct kw_learned {
     struct kw_arg shapes;              /* that text must have one of them; see kw_shapes_find() */
     unsigned share;                    /* except for fixed keys, only this many texts in KW_SHARE_ALL match */
@@ -53,8 +53,8 @@ struct kw_pattern {
 
 /*
  * Returns the first of the shapes that matches all of `text`, or NULL data. Commas separate them, except that a
- * semicolon comes before those of a queue's fixed keys. In a shape, % matches up to the next colon. So does #, which
- * also marks the names of jobs. A * matches any text, and only literal text can follow.
+ * semicolon comes before those of a queue's fixed keys. In a shape, % matches up to the next colon. So does #FIELD,
+ * which marks the names of jobs. A * matches any text, and only literal text can follow. = matches the empty text.
  */
 struct kw_arg kw_shapes_find(struct kw_arg shapes, struct kw_arg text);
 
@@ -105,8 +105,8 @@ const struct kw_pattern *kw_patterns_find(const struct kw_patterns *patterns, st
 /* Returns the reserved pattern that has this stored name, or NULL. */
 const struct kw_pattern *kw_patterns_find_reserved(const struct kw_patterns *patterns, struct kw_arg stored);
 
-/* Returns true if a learned pattern takes the client's name for that of a job. */
-bool kw_patterns_names_job(const struct kw_patterns *patterns, struct kw_arg name);
+/* If a learned pattern takes the client's name for a job's, returns the hash field that jobs have. Else NULL data. */
+struct kw_arg kw_patterns_job_field(const struct kw_patterns *patterns, struct kw_arg name);
 /* Returns true if the pattern renames some names that start with the prefix. */
 bool kw_pattern_may_rename(const struct kw_pattern *pattern, struct kw_arg prefix);
 

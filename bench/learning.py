@@ -6,6 +6,7 @@ a proxy with one worker, with the settings of a cluster that `keyway-cli create`
 trip in front of each primary, and in front of the plain server.
 
   ./dev bench learning --quick
+  ./dev bench learning --only commands --libraries arq laravel
   ./dev bench learning --only timeline >build/learning.md && ./dev bench charts build/learning.md
 """
 
@@ -15,43 +16,40 @@ import contextlib
 import os
 import statistics
 import subprocess
-import sys
 import time
 from pathlib import Path
 
+import baseline
 import charts
 import harness
 import lease
 import measure
 import transaction_costs
 from delay_relay import DelayRelay
+from queue_programs import LIBRARIES, QueueWorker
 from transactions import number, print_table, ratio
 
 KEYWAY, UNLEARNED, PLAIN = "Keyway", "Without learning", "Plain server"
 SYSTEMS = (KEYWAY, UNLEARNED, PLAIN)
-PROGRAMS = Path(harness.REPO, "tests/compat/backlog")
+BASELINE = "e99e8600"
 BULLMQ = ["node", str(Path(__file__).with_name("bullmq_learning.js"))]
 ROUND_TRIP = 0.0005
 LEARN_S, SLOT_MOVES_S = 30, 10
+BATCH = 300  # jobs whose commands are counted
 
-# ID: (title, interpreter, program, further arguments, jobs in a backlog). See tests/integration/txn/test_queue_backlog.py.
-LIBRARIES = {
-    "bullmq": ("BullMQ", "node", "bullmq_jobs.js", ["mail"], 6000),
-    "sidekiq": ("Sidekiq", "ruby", "sidekiq_jobs.rb", [], 20000),
-    "celery": ("Celery", sys.executable, "celery_jobs.py", [], 2000),
-    "rq": ("RQ", sys.executable, "rq_jobs.py", [], 2000),
-    "laravel": ("Laravel", "php", "laravel_jobs.php", [], 6000),
-}
-PREFIXES = {"bullmq": "bull:mail", "rq": "rq"}  # the others get slot moves instead of a family
+# The libraries whose throughput and instructions are measured, and the jobs in their backlogs.
+TIMED = {"bullmq": 6000, "sidekiq": 20000, "celery": 2000, "rq": 2000, "laravel": 6000}
 
 
 class System:
-    """One of SYSTEMS."""
+    """One of SYSTEMS, or BASELINE."""
 
     def __init__(self, name, round_trip=0, counted=False):
-        self.keyway = name != PLAIN and transaction_costs.Keyway(harness.bin_path(""), round_trip=round_trip, counted=3 * counted, learns=True)
+        self.name = name
+        bin_dir = baseline.build(BASELINE, ("keyway-proxy", "keyway-meta", "keyway-module")) if name == BASELINE else harness.bin_path("")
+        self.keyway = name != PLAIN and transaction_costs.Keyway(bin_dir, round_trip=round_trip, counted=3 * counted, learns=True)
         if self.keyway:
-            self.keyway.client.ok("KEYWAY", "CONFIG", "SET", "family-learning", "auto" if name == KEYWAY else "off")
+            self.keyway.client.ok("KEYWAY", "CONFIG", "SET", "family-learning", "off" if name == UNLEARNED else "auto")
             self.nodes, self.client, self.port = self.keyway.primaries, self.keyway.client, self.keyway.proxy.port
         else:
             server = measure.PlainServer(machines=[lease.Counted("")] * counted).start()
@@ -74,49 +72,27 @@ def each_system(function, names=None, **settings):
     return results
 
 
-def argv_of(library, action, port, jobs):
-    _, interpreter, program, arguments, _ = LIBRARIES[library]
-    return [interpreter, str(PROGRAMS / program), action, str(port), str(jobs), *arguments]
-
-
-@contextlib.contextmanager
-def working(library, system):
-    """Runs a worker. Yields a function that returns the numbers of the jobs that it has run."""
-    directory = Path(harness.temp_dir("worker"))
-    with open(directory / "jobs", "ab") as out, open(directory / "errors", "ab") as err:
-        worker = harness.spawn(argv_of(library, "work", system.port, 0), out, err)
-
-    def jobs():
-        assert worker.poll() is None, "the %s worker failed: %s" % (library, (directory / "errors").read_text()[-1000:])
-        return (directory / "jobs").read_bytes().split()
-
-    try:
-        yield jobs
-    finally:
-        harness.stop_process(worker)
-
-
 def learn(library, system):
     """Runs batches of jobs until a family exists. Returns the seconds since the first job, or None if none appears."""
     batch, batches, learned_s = 100, 0, None
-    with working(library, system) as jobs:
+    with QueueWorker(LIBRARIES[library], system.port) as worker:
         began = time.monotonic()
-        while learned_s is None and time.monotonic() - began < (LEARN_S if library in PREFIXES else SLOT_MOVES_S):
-            producer = subprocess.Popen(argv_of(library, "enqueue", system.port, batch))
+        while learned_s is None and time.monotonic() - began < (LEARN_S if LIBRARIES[library].family else SLOT_MOVES_S):
+            producer = subprocess.Popen(LIBRARIES[library].argv("enqueue", system.port, batch))
             batches += 1
-            while producer.poll() is None or len(jobs()) < batch * batches:
+            while producer.poll() is None or len(worker.jobs()) < batch * batches:
                 assert not producer.returncode and time.monotonic() - began < 10 * LEARN_S, "%s has stopped" % library
                 if learned_s is None and system.families():
                     learned_s = time.monotonic() - began
                 time.sleep(0.05)
-        assert set(collections.Counter(jobs()).values()) == {batches}, "%s did not run every job once" % library
+        assert set(collections.Counter(worker.jobs()).values()) == {batches}, "%s did not run every job once" % library
     return learned_s
 
 
 def create_backlog(library, jobs):
     """Returns RESTORE commands."""
     with contextlib.closing(System(PLAIN)) as plain:
-        subprocess.run(argv_of(library, "enqueue", plain.port, jobs), check=True)
+        LIBRARIES[library].enqueue(plain.port, jobs)
         keys = plain.client.ok("KEYS", "*")
         return [("RESTORE", key, 0, dump) for key, dump in zip(keys, plain.client.pipeline([("DUMP", key) for key in keys]))]
 
@@ -129,18 +105,18 @@ def load(system, backlog):
 
 def jobs_per_second(library, system, backlog, count, seconds):
     load(system, backlog)
-    with working(library, system) as jobs:
-        harness.wait_until(jobs, 120, "the first job")
-        first, began = len(jobs()), time.monotonic()
-        while time.monotonic() - began < seconds and len(jobs()) < 0.7 * count:  # the last jobs are delayed ones
+    with QueueWorker(LIBRARIES[library], system.port) as worker:
+        harness.wait_until(worker.jobs, 120, "the first job")
+        first, began = len(worker.jobs()), time.monotonic()
+        while time.monotonic() - began < seconds and len(worker.jobs()) < 0.7 * count:  # the last jobs are delayed ones
             time.sleep(0.02)
-        return (len(jobs()) - first) / (time.monotonic() - began)
+        return (len(worker.jobs()) - first) / (time.monotonic() - began)
 
 
 def run_throughput(options):
     rows = []
-    for library in options.libraries:
-        count = LIBRARIES[library][4]
+    for library in filter(TIMED.get, options.libraries):
+        count = TIMED[library]
         backlog = create_backlog(library, count)
         for round_trip in (0, ROUND_TRIP):
             with contextlib.ExitStack() as stack:
@@ -150,7 +126,7 @@ def run_throughput(options):
                           for _ in range(options.rounds)]
             rates = list(map(statistics.median, zip(*rounds)))
             share = rates[0] / rates[-1]
-            rows.append([LIBRARIES[library][0], "%g" % (1000 * round_trip), number(learned_s), *map(number, rates), number(share, 2)])
+            rows.append([LIBRARIES[library].title, "%g" % (1000 * round_trip), number(learned_s), *map(number, rates), number(share, 2)])
     header = ["Library", "Round trip, ms", "Learned after, s", KEYWAY, PLAIN, "Ratio"]
     print_table("Jobs per second after learning, one worker process", header, rows)
 
@@ -160,26 +136,53 @@ def run_instructions(options):
         def total(count):
             load(system, backlogs[count])
             list(map(lease.instructions, system.nodes))
-            with working(library, system) as jobs:
-                harness.wait_until(lambda: len(jobs()) >= count, 600, "the jobs")
+            with QueueWorker(LIBRARIES[library], system.port) as worker:
+                harness.wait_until(lambda: len(worker.jobs()) >= count, 600, "the jobs")
             return sum(used - polling for used, polling in (lease.instructions(node, transaction_costs.POLLING) for node in system.nodes))
 
         for node in system.nodes:
             node("CONFIG", "SET", "slowlog-log-slower-than", 10**7)  # every script is slow under callgrind
-        if system.keyway and library in PREFIXES:  # cross-slot scripts time out under callgrind
-            system.client.ok("KEYWAY", "FAMILY", "LEARN", library, PREFIXES[library], "PAUSE", 600000)
+        if system.keyway and LIBRARIES[library].family:  # cross-slot scripts time out under callgrind
+            system.client.ok("KEYWAY", "FAMILY", "LEARN", library, LIBRARIES[library].family, "PAUSE", 600000)
         elif system.keyway:
             learn(library, system)
         short, long = backlogs  # the short run shows what connecting costs
         return (total(long) - total(short)) / (long - short)
 
     rows = []
-    for library in options.libraries:
+    for library in filter(TIMED.get, options.libraries):
         backlogs = {count: create_backlog(library, count) for count in (50, 550)}
         counts = each_system(lambda system: sample(library, backlogs, system), [KEYWAY, PLAIN], counted=True)
         cost = ratio(counts[KEYWAY], counts[PLAIN])
-        rows.append([LIBRARIES[library][0], *map(number, counts.values()), number(cost, 2)])
+        rows.append([LIBRARIES[library].title, *map(number, counts.values()), number(cost, 2)])
     print_table("Node instructions per job after learning", ["Library", KEYWAY, PLAIN, "Ratio"], rows)
+
+
+def run_commands(options):
+    def sample(library, backlog, system):
+        def is_settled():
+            elapsed_s = time.monotonic() - began
+            awaits_family = library.family and system.name == KEYWAY and not system.families()
+            # A change goes on deleting the old keys after its family is listed.
+            is_changing = system.keyway.meta.leader().keyway("GET", "families", "change")
+            return elapsed_s > (10 * LEARN_S if awaits_family or is_changing else SLOT_MOVES_S)
+
+        load(system, backlog)
+        with QueueWorker(library, system.port) as worker:
+            began = time.monotonic()
+            worker.commands_per_job(system.nodes, BATCH)
+            while system.keyway and not is_settled():
+                worker.commands_per_job(system.nodes, BATCH)
+            return worker.commands_per_job(system.nodes, BATCH)
+
+    rows = []
+    for name in options.libraries:
+        for count in options.backlogs:
+            backlog = create_backlog(name, count) if count else []
+            costs = each_system(lambda system: sample(LIBRARIES[name], backlog, system), [KEYWAY, BASELINE, PLAIN])
+            cells = [number(cost, 1) for cost in (*costs.values(), ratio(costs[KEYWAY], costs[PLAIN]))]
+            rows.append([LIBRARIES[name].title, number(count), *cells])
+    print_table("Node commands to add and run a job", ["Library", "Backlog", KEYWAY, BASELINE, PLAIN, "Ratio"], rows)
 
 
 def bullmq(system, action, amount, *queues, timeout=300):
@@ -206,7 +209,7 @@ def run_queues(options):
     print_table("Six BullMQ queues after %d seconds" % LEARN_S, header, rows)
 
 
-SECTIONS = {"timeline": run_timeline, "throughput": run_throughput, "queues": run_queues, "instructions": run_instructions}
+SECTIONS = {"commands": run_commands, "timeline": run_timeline, "throughput": run_throughput, "queues": run_queues, "instructions": run_instructions}
 
 
 def main(args):
@@ -214,7 +217,9 @@ def main(args):
     parser.add_argument("--only", nargs="+", choices=SECTIONS, default=SECTIONS, help="Run only these sections")
     parser.add_argument("--libraries", nargs="+", choices=LIBRARIES, default=LIBRARIES, help="Measure only these libraries")
     parser.add_argument("--quick", action="store_true", help="Measure throughput three times for 1 second instead of five times for 3")
+    parser.add_argument("--backlogs", nargs="+", type=int, metavar="JOBS", help="Count commands with these backlogs (default: 0 and 100000, or 4000 with --quick)")
     options = parser.parse_args(args)
+    options.backlogs = options.backlogs or ([4000] if options.quick else [0, 100000])
     options.rounds, options.seconds = (3, 1) if options.quick else (5, 3)
     harness.ensure_node_packages()
     print("{date}, commit {commit}, Redis {redis}, {processors} CPUs ({processor})".format(**measure.host_info()))

@@ -113,8 +113,8 @@ bool kw_families_block(kw_text key, bool has_started) {
     return (kw_families_phase != KW_MOVE_CLEANING && kw_families_hide(key)) || (!has_started && is_outdated(key));
 }
 
-bool kw_families_name_job(kw_text name) {
-    return kw_patterns_names_job(state.to, arg_of(name));
+kw_text kw_families_job_field(kw_text name) {
+    return text_of(kw_patterns_job_field(state.to, arg_of(name)));
 }
 
 bool kw_families_follow(kw_text rule) {

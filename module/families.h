@@ -36,8 +36,8 @@ uint64_t kw_families_step(void);
 enum kw_key_fate kw_families_fate(kw_text name, kw_arena *arena, kw_text *new_name);
 /* Returns true for a copy that clients cannot use yet, and for an original that they can no longer use. */
 bool kw_families_hide(kw_text name);
-/* Returns true if the new families take the key for a job. */
-bool kw_families_name_job(kw_text name);
+/* If the new families take the key for a job, returns the hash field that jobs have. Otherwise, its bytes are NULL. */
+kw_text kw_families_job_field(kw_text name);
 /* Reads the state if it is stale. Call it only between commands. */
 void kw_families_reload(void);
 /* Forgets the families if CLUSTER RESET has succeeded. Call it before the node can get peers or slots again. */

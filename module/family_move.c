@@ -245,11 +245,11 @@ static key_info inspect(rm_context *context, kw_part *part, kw_text name) {
     return info;
 }
 
-/* A job is a hash with the field "data". Only a queue's few fixed keys have the same shape, unless it shares its
- * prefix. */
+/* Only a queue's few fixed keys have the same shape as its jobs, unless it shares its prefix. */
 static void check_job(kw_part *part, kw_text name, int type) {
-    if (type == RM_TYPE_EMPTY || !kw_families_name_job(name)) return;
-    kw_list query = KW_LIST(KW_TEXT("HEXISTS"), name, KW_TEXT("data"));
+    kw_text field = kw_families_job_field(name);
+    if (type == RM_TYPE_EMPTY || !field.bytes) return;
+    kw_list query = KW_LIST(KW_TEXT("HEXISTS"), name, field);
     bool is_job = type == RM_TYPE_HASH && kw_reply_head(part->call(part->arena, query, 0)).integer != 0;
     if (!is_job && ++found.other_keys > OTHER_KEYS_MAX)
         note_conflict(name, KW_TEXT("and many like it are named like jobs, but are not jobs"));

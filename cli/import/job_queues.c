@@ -91,6 +91,7 @@ static void search(struct kw_import *import, unsigned database) {
 
 static bool has_prefix(const struct kw_queue *queue, const redisReply *name) {
     size_t len = strcspn(queue->prefix, "*");
+    if (kw_arg_equals((struct kw_arg){name->str, name->len}, queue->prefix)) return kw_queue_prefix_is_key(queue);
     return name->len > len && memcmp(name->str, queue->prefix, len) == 0 &&
            (kw_queue_is_group(queue->prefix) || name->str[len] == ':');
 }

@@ -173,8 +173,10 @@ static struct kw_queue_state *note_sample(struct kw_learner *learner, const stru
 
 /* Most operations of a queue have too few keys to be recognized on their own. */
 static struct kw_queue_state *find_by_prefix(struct kw_learner *learner, const struct kw_sample *sample) {
+    struct kw_arg shared = kw_sample_prefix(sample); /* it can be one of the keys */
     for (struct kw_queue_state *state = learner->queues; state < learner->queues + KW_LEARNER_QUEUES; state++) {
         size_t len = state->queue.library ? strlen(state->queue.prefix) : SIZE_MAX;
+        if (len == shared.len && kw_arg_equals(shared, state->queue.prefix)) return state;
         if (len < sample->common && sample->names[0][len] == ':' && !memcmp(sample->names[0], state->queue.prefix, len))
             return state;
     }
@@ -261,6 +263,8 @@ static void add_queue_row(struct kw_learner *learner, struct kw_queue_state *sta
     char pattern[KW_QUEUE_PATTERN_SIZE];
     snprintf(row->keys, sizeof(row->keys), "%s%s", prefix, kw_queue_is_group(prefix) ? "" : ":*");
     kw_queue_pattern(&state->queue, pattern);
+    if (kw_queue_prefix_is_key(&state->queue)) /* an operator's pattern has no shapes that could cover it */
+        snprintf(pattern, sizeof(pattern), "{%.*s}*", (int)strcspn(prefix, "*"), prefix);
     if (row->verdict == KW_VERDICT_ADVISED && !learner->policy->has_service) {
         snprintf(row->fix, sizeof(row->fix), "keyway-cli families set '%s' '%s'", prefix, pattern);
     } else if (row->verdict == KW_VERDICT_ADVISED || row->verdict == KW_VERDICT_DELETED ||
@@ -287,7 +291,8 @@ static struct kw_queue_state *representative(struct kw_learner *learner, struct 
 static void add_queues(struct kw_learner *learner) {
     const struct kw_families *families = learner->policy->families;
     struct kw_queue_state *queues = learner->queues, *shown_as[KW_LEARNER_QUEUES];
-    size_t members = 0, flow_samples[KW_LEARNER_QUEUES] = {0};
+    size_t members[UINT8_MAX + 1] = {0}; /* of each library's group */
+    size_t flow_samples[KW_LEARNER_QUEUES] = {0};
     for (size_t i = 0; i < kw_families_count(families); i++) {
         if (kw_families_learned(families, i)) (void)kw_learner_queue(learner, kw_families_name(families, i));
     }
@@ -297,9 +302,10 @@ static void add_queues(struct kw_learner *learner) {
         if (kw_queue_is_group(state->queue.prefix))
             judge_queue(learner, state, 0);
         else if (learner->now_ms - last_seen_ms(state) < QUEUE_MEMORY_MS)
-            members += kw_queue_find_group(&state->queue, &(struct kw_queue){0});
+            members[state->queue.library] += kw_queue_find_group(&state->queue, &(struct kw_queue){0});
     }
-    for (size_t i = 0; i < KW_LEARNER_QUEUES; i++) shown_as[i] = representative(learner, &queues[i], members);
+    for (size_t i = 0; i < KW_LEARNER_QUEUES; i++)
+        shown_as[i] = representative(learner, &queues[i], members[queues[i].queue.library]);
     for (const struct entry *entry = learner->ring; entry < learner->ring + RING_SIZE; entry++) {
         if (!entry->queue || learner->now_ms - entry->at_ms >= HISTORY_MS) continue;
         struct kw_queue_state *follower = find_follower(learner, entry);

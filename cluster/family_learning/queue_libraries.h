@@ -1,6 +1,6 @@
 /*
- * Recognizes the job queues of known libraries by their key names. These libraries create keys for each job, so moving
- * a few slots cannot keep their keys together, and Keyway learns a key family for them (family.h).
+ * Recognizes the job queues of known libraries by their key names. Their keys are too many or too large for slot moves
+ * to keep them together, so Keyway learns a key family for them (family.h).
  *
  * No I/O. Thread-safe.
  */
@@ -41,6 +41,11 @@ bool kw_queue_of_marker(const struct kw_queue_marker *marker, struct kw_arg name
  */
 bool kw_queue_find_group(const struct kw_queue *queue, struct kw_queue *group);
 bool kw_queue_is_group(const char *prefix);
+
+/* Returns true if the library also uses the prefix itself as a key, like Laravel's queues:default. */
+bool kw_queue_prefix_is_key(const struct kw_queue *queue);
+/* Returns true if the library has only one prefix, and so only one family. */
+bool kw_queue_prefix_is_fixed(const struct kw_queue *queue);
 
 /* Returns the library's name in lowercase. */
 const char *kw_queue_library(const struct kw_queue *queue);

@@ -201,9 +201,10 @@ static bool is_word(struct kw_arg text, const char *others) {
 static const char *parse_learned(struct kw_family *family, const struct kw_arg *args, size_t count) {
     uint64_t share = KW_SHARE_ALL;
     bool has_share = count == 6 && kw_arg_is(&args[4], "share") && kw_arg_uint(args[5], KW_SHARE_ALL, &share);
-    if ((count != 4 && !has_share) || args[1].len > UCHAR_MAX || args[1].data[0] != ':' ||
-        !is_word(args[1], ":,;%#*_-") || !kw_arg_is(&args[2], "hash-tag") || args[3].len != KW_LEARNED_TAG_LEN ||
-        !is_word(args[3], "@"))
+    bool has_shapes =
+        count >= 2 && (args[1].data[0] == ':' || args[1].data[0] == '=') && is_word(args[1], ":,;%#*=._-");
+    if ((count != 4 && !has_share) || args[1].len > UCHAR_MAX || !has_shapes || !kw_arg_is(&args[2], "hash-tag") ||
+        args[3].len != KW_LEARNED_TAG_LEN || !is_word(args[3], "@"))
         return "a learned family has the options shapes, hash-tag and share, in that order";
     family->shapes = kw_strdup(args[1].data);
     family->parts.flags = KW_PATTERN_LEARNED;

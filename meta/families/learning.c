@@ -148,9 +148,7 @@ void kw_learning_handle_learn(struct kw_api_call *call) {
     if (pause_ms == 0) {
         kw_str_resp_error(call->out, "ERR PAUSE must be positive");
     } else if (!kw_queue_init(&queue, call->args[0], call->args[1])) {
-        kw_str_resp_error(call->out,
-                          "ERR Unknown library or invalid prefix. Use bullmq PREFIX:QUEUE, bullmq bull:*, kue "
-                          "PREFIX, rq rq or saq saq.");
+        kw_str_resp_error(call->out, "ERR Unknown library or invalid prefix. See `keyway-cli families learn --help`.");
     } else if (kw_learner_check(&policy, &queue, &row) != KW_VERDICT_MOVE &&
                !(has_pause && row.verdict == KW_VERDICT_DELETED)) {
         kw_str_resp_error(call->out, "ERR Cannot learn '%s'. %s", queue.prefix, row.reason);

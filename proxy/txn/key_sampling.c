@@ -42,6 +42,15 @@ void kw_advice_free(struct kw_advice *advice) {
 
 /* ---- Sampling */
 
+/*
+ * Returns true if the leader may still create the queue's family, or give it the slot of another queue. Otherwise, only
+ * a slot move helps, as for an arq queue whose name lacks the prefix of its jobs.
+ */
+static bool awaits_learning(const struct kw_queue *queue) {
+    if (!queue->library) return false;
+    return !kw_queue_prefix_is_fixed(queue) || kw_families_index(kw_namespace_families(), kw_arg_of(queue->prefix)) < 0;
+}
+
 enum { NAME_MAX_BYTES = 256 };
 
 /* The keys of one operation, under their stored names. */
@@ -145,7 +154,7 @@ bool kw_advice_sample(struct kw_server *server, const struct kw_txn_program *pro
     kw_sampler_add(&server->advice->sampler, &sample);
     server->advice->is_due = true;
     pthread_mutex_unlock(&server->advice->lock);
-    return sample.queue.library != 0;
+    return awaits_learning(&sample.queue);
 }
 
 /* ---- Results. The caller of these two functions holds the lock. */

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 #
-# Locates the tested releases of Redis and Valkey, and those of ansible-lint, arq and Go that Debian lacks. Sourced by
-# ./dev and the tests.
+# Locates the tested releases of Redis and Valkey, and those of ansible-lint, arq, Docket and Go that Debian lacks.
+# Sourced by ./dev and the tests.
 
 servers_root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 servers_dir=$servers_root/build-servers
@@ -25,6 +25,10 @@ server_has_version() {
     fi
     if [[ $2 == arq-* ]]; then
         [[ $("$1" --version 2>/dev/null) == "arq, version ${2#*-}."* ]]
+        return
+    fi
+    if [[ $2 == docket-* ]]; then
+        [[ $("$1" version 2>/dev/null) == "${2#*-}."* ]]
         return
     fi
     [ -f "$1" ] && banner=$(NO_COLOR=1 PATH=${1%/*}:$PATH "$1" --version 2>/dev/null) &&
@@ -67,13 +71,15 @@ server_from_debian() (
     return 2
 )
 
-# server_path NAME: prints the absolute path of a tested release, ansible-lint-26.3, arq-0.26 or go-1.26. Installs it if needed.
+# server_path NAME: prints the absolute path of a tested release, ansible-lint-26.3, arq-0.26, docket-0.17 or go-1.26.
+# Installs it if needed.
 # Returns 1 if the program is unavailable, and 2 if it is misconfigured or the installation fails.
 server_path() {
     local name=$1 variable program version package='' source=conda-forge row
     case $name in
         ansible-lint-26.3) variable=KEYWAY_ANSIBLE_LINT program=ansible-lint version=26.3.0 ;;
         arq-0.26) variable=KEYWAY_TEST_ARQ program=arq version=0.26.1 ;;
+        docket-0.17) variable=KEYWAY_TEST_DOCKET program=docket version=0.17.3 package=pydocket ;;
         go-1.26) variable=KEYWAY_TEST_GO program=go version=1.26.3 package=go-nocgo ;;
         *)
             variable=KEYWAY_${name//[-.]/_} variable=${variable^^} program=${name%-*}-server

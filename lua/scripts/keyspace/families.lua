@@ -14,8 +14,11 @@ local function match_tag(family, name, from, gap)
   if tag then
     at = sub(name, from, from + #tag - 1) == tag and from + #tag + gap
   elseif byte(name, from) ~= CLOSE_BRACE then
-    at = after == '' and #name + 1 or name:find(sub(after, 1, 1), from, true)
+    at = after == '' and #name + 1 or name:find(sub(after, 1, 1), from, true) or family.shapes and #name + 1
     at = at and at > from + gap and at
+  end
+  if family.shapes and at == #name + 1 then
+    return at
   end
   return at and sub(name, at, at + #after - 1) == after and (family.open or #name == at + #after - 1) and at
 end
@@ -30,7 +33,8 @@ end
 
 local function has_shape(shapes, text)
   for shape in shapes:gmatch('[^,;]+') do
-    if text:find('^' .. shape:gsub('%p', { ['*'] = '.*', ['%'] = '[^:]*', ['#'] = '[^:]*', ['-'] = '%-' }) .. '$') then
+    local pattern = shape:gsub('#[^:]*', '%%'):gsub('%p', { ['*'] = '.*', ['%'] = '[^:]*', ['-'] = '%-', ['.'] = '%.' })
+    if (text == '' and shape == '=') or (text ~= '' and text:find('^' .. pattern .. '$')) then
       return true
     end
   end

@@ -1,5 +1,5 @@
 'use strict';
-/* Kue for test_learning.py, under a prefix of its own. Every tenth job is delayed, or fails on its first attempt. */
+/* Kue for test_learned_libraries.py, under a prefix of its own. Every tenth job is delayed, or fails on its first attempt. */
 
 const fs = require('node:fs');
 const kue = require('kue');

@@ -20,7 +20,8 @@ class Report
 
 [, $action, $port, $count] = $argv;
 $app = new Illuminate\Container\Container();
-$redis = new Illuminate\Redis\RedisManager($app, 'phpredis', ['default' => ['host' => '127.0.0.1', 'port' => (int) $port]]);
+$connection = ['host' => '127.0.0.1', 'port' => (int) $port, 'prefix' => $argv[4] ?? ''];
+$redis = new Illuminate\Redis\RedisManager($app, 'phpredis', ['default' => $connection]);
 $queue = new Illuminate\Queue\RedisQueue($redis, 'default', null, 600, 1);
 $queue->setContainer($app);
 

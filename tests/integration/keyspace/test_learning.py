@@ -9,9 +9,6 @@ import json
 import re
 import shlex
 import signal
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
@@ -401,42 +398,34 @@ class Control(QueueTest):
         self.assert_jobs("bull:mail", self.finish()[0])
 
 
-@pytest.mark.release_only
-class Libraries(QueueTest):
-    """Runs real libraries with their producers and workers on different proxies."""
+class KeyLayouts(QueueTest):
+    """test_learned_libraries.py runs the real libraries."""
 
-    def run_until_learned(self, prefix, interpreter, program, *arguments):
-        directory, jobs = Path(harness.temp_dir("learning")), 100
-        output, errors = directory / "output", directory / "errors"
+    # Like Dramatiq's script, this gets only a namespace.
+    SEND = """
+    redis.call('ZADD', KEYS[1] .. ':__heartbeats__', 1, 'worker')
+    redis.call('HSET', KEYS[1] .. ':mail.msgs', ARGV[1], KEYS[1])
+    return redis.call('RPUSH', KEYS[1] .. ':mail', ARGV[1])"""
 
-        def argv(action, proxy):
-            return [interpreter, str(Path(harness.REPO, "tests/compat/backlog", program)), action, str(proxy.port), str(jobs), *arguments]
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_the_prefix_itself_can_be_a_key(self):
+        push = "redis.call('RPUSH', KEYS[2], 1) return redis.call('RPUSH', KEYS[1], ARGV[1])"
+        others = [b"blog2", b"blog:cache:7", b"queues:mail2", b"queues:mail:7"]
+        self.c.pipeline([("SET", name, 1) for name in others])
+        self.repeat(lambda n: [("EVAL", self.SEND, 1, "blog", n), ("EVAL", push, 2, "queues:mail", "queues:mail:notify", n)])
+        self.wait_learned("blog", "queues:mail")
+        (count,) = self.finish()
+        self.assertEqual([self.c("EVAL", self.SEND, 1, "blog", "last"), self.c("LLEN", "queues:mail")], [count + 1, count])
+        self.assertEqual(self.c("HVALS", "blog:mail.msgs"), [b"blog"] * (count + 1))
+        wait_until(lambda: sorted(sum(self.stored("[bq]*"), [])) == others, LEARN_S, "only the other keys to keep their names")
 
-        with open(output, "ab") as out, open(errors, "ab") as err:
-            worker = harness.spawn(argv("work", self.proxies[0]), out, err)
-        self.addCleanup(harness.stop_process, worker)
-        batches = []
-
-        def run_batch():
-            with self.proxies[0].client() as c:
-                learned = any(pairs(family)["name"] == prefix for family in c.ok("KEYWAY", "FAMILY", "LIST"))
-            batches.append(subprocess.run(argv("enqueue", self.proxies[1]), check=True))
-            wait_until(lambda: worker.poll() is not None or output.read_bytes().count(b"\n") >= jobs * len(batches), LEARN_S, program)
-            self.assertIsNone(worker.poll(), errors.read_text()[-2000:])
-            return learned
-
-        wait_until(run_batch, 2 * LEARN_S, prefix + " to be learned")
-        self.assertEqual(collections.Counter(map(int, output.read_text().split())), dict.fromkeys(range(jobs), len(batches)))
-
-    def test_every_job_runs_once_and_every_key_is_covered(self):
-        if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
-            self.skipTest("needs Node.js 20")
-        harness.ensure_node_packages()
-        libraries = [("bull:mail", "node", "bullmq_jobs.js", "mail"), ("rq", sys.executable, "rq_jobs.py")]
-        libraries += [(prefix, "node", "kue_jobs.js", prefix) for prefix in ("q", "shop")]
-        for run in [harness.Worker(self.run_until_learned, *library) for library in libraries]:
-            run.finish(3 * LEARN_S)
-        self.assertEqual([self.stored(library[0] + ":*") for library in libraries], [[[]] * 3] * len(libraries))
+    def test_each_library_has_its_own_idea_of_a_job(self):
+        self.fill("court:%d", 0, 500)
+        for library in ("docket", "dramatiq"):
+            self.assertIn("are not jobs", self.c("KEYWAY", "FAMILY", "LEARN", library, "court", "PAUSE", 60000).text)
+        self.fill("tasks:%d", 0, 500, ("HSET", "function", "report"))
+        self.c.ok("KEYWAY", "FAMILY", "LEARN", "docket", "tasks", "PAUSE", 60000)
 
     def test_saq(self):
         """Debian does not package SAQ, so this uses its key names."""

@@ -252,10 +252,13 @@ class Import(TransferTest):
     QUEUES = [
         ("HSET", "bull:mail:meta", "opts.maxLenEvents", 10000), ("HSET", "shop:orders:meta", "version", "bullmq:5.1.0"), ("SET", "bull:old:id", 7),
         ("SADD", "rq:queues", "rq:queue:default"), ("SADD", "q:job:types", "email"), ("SET", "q:ids", 1), ("ZADD", "saq:default:incomplete", 0, "a"),
+        ("ZADD", "arq:queue", 0, "a"), ("ZADD", "dramatiq:__heartbeats__", 0, "a"), ("SADD", "groupmq:mail:groups", "a"), ("ZADD", "uniquejobs:digests", 0, "a"),
+        ("XADD", "docket:stream", "1-1", "key", "a"), ("RPUSH", "app_queues:mail", "a"), ("RPUSH", "app_queues:mail:notify", 1),
     ]  # fmt: skip
     LOOKALIKES = [
         ("HSET", "app:config:meta", "version", 3), ("SET", "user:1:meta", "x"), ("HSET", "{bull}:tagged:meta", "opts.maxLenEvents", 1),
         ("SET", "app:last:id", 1), ("SADD", "hr:job:types", "clerk"), ("SADD", "my:rq:queues", "a"), ("ZADD", "saq:{a}:stats", 0, "a"),
+        ("SADD", "user:1:groups", "a"), ("RPUSH", "inbox:1", "a"), ("RPUSH", "inbox:1:notify", 1), ("ZADD", "print:queue", 0, "a"),
     ]  # fmt: skip
 
     def write(self, commands):
@@ -265,10 +268,10 @@ class Import(TransferTest):
     def test_queues_are_learned_before_the_copy(self):
         self.write(self.QUEUES + self.LOOKALIKES)
         self.fill(self.other, 30000)
-        expected = ["bull:mail", "bull:old", "q", "rq", "saq", "shop:orders"]
+        expected = "app_queues:mail arq bull:mail bull:old docket dramatiq groupmq:mail q rq saq shop:orders uniquejobs".split()
         listed = self.finish(self.start("import", "--dry-run")).split("Job queues")[1].split("\n\n")[0].splitlines()[1:]
         self.assertEqual((sorted(line.split()[0] for line in listed), self.families()), (expected, []))
-        self.assertIn("Key families for job queues: 6 of 6 created.\n", self.finish(self.start("import", "--no-follow")))
+        self.assertIn("Key families for job queues: 12 of 12 created.\n", self.finish(self.start("import", "--no-follow")))
         self.assertEqual(self.families(), expected)
         self.assertGreater(max(node("DBSIZE") for node in self.cluster.nodes), 30000)
         self.assert_equal()

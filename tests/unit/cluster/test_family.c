@@ -267,6 +267,8 @@ static const char *const configs[] = {
     "a {a}:* shapes :%,:%:a hash-tag ABCD",
     "a {a}:* shapes :*;:a,:%:a hash-tag ABCD share 100",
     "a a:{*}:* shapes :#,:*a hash-tag ABCD\nb {a:a}:* shapes :a* hash-tag @@@@\nc {aa}*",
+    "a {aaaa}:* shapes =,:a hash-tag ABCD",
+    "a a:{*}:* shapes :#data:a,:.;= hash-tag ABCD share 100\nb {aa}:* shapes =,:#a hash-tag @@@@",
 };
 static const char alphabet[] = "a:{}";
 enum { MAX_NAME_LEN = 6, NAMES = 4 + 16 + 64 + 256 + 1024 + 4096 };

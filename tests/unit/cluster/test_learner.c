@@ -133,9 +133,14 @@ static void rq(void) {
     use("rq:worker:f%u rq:suspended", worker);
 }
 
-static void laravel(void) {
-    use("queues:default:delayed queues:default queues:default:notify");
-    use("queues:default queues:default:reserved queues:default:notify");
+static void fixed_keys(void) {
+    use("tasks:default:delayed tasks:default tasks:default:notify");
+    use("tasks:default tasks:default:reserved tasks:default:notify");
+}
+
+static void laravel_beside_bullmq(void) {
+    use("queues:default queues:default:notify");
+    bullmq();
 }
 
 static void celery(void) {
@@ -230,7 +235,24 @@ static void test_libraries_are_recognized_by_their_names(void **state KW_UNUSED)
         {"bull:a:wait bull:b:wait"},
         {"q:cache:1 q:cache:2"},
         {"rq:queue:high user:7"},
-        {"queues:default queues:default:reserved"},
+        {"arq:job:7 arq:queue", "arq", "arq"},
+        {"arq:7 arq:8"},
+        {"dramatiq:__heartbeats__ dramatiq:default", "dramatiq", "dramatiq"},
+        {"app app:__heartbeats__ app:mail.msgs app:mail", "dramatiq", "app"},
+        {"app app:__heartbeats__ app:mail"},
+        {"groupmq:mail:paused groupmq:mail:ready", "groupmq", "groupmq:mail"},
+        {"groupmq:a:b:job:7 groupmq:a:b:groups groupmq:a:b:ready", "groupmq", "groupmq:a:b"},
+        {"app:job:7 app:groups app:ready"},
+        {"docket:queue docket:stream", "docket", "docket"},
+        {"app:runs:a:7 app:progress:a:7 app:known:a:7 app:stream-id:a:7", "docket", "app"},
+        {"docket:7 docket:8 docket:queue"},
+        {"ci:stream ci:queue ci:runs:7 ci:runs:8"},
+        {"uniquejobs:f7:QUEUED uniquejobs:f7:PRIMED", "sidekiq-unique-jobs", "uniquejobs"},
+        {"queues:default queues:default:reserved", "laravel", "queues:default"},
+        {"app-database-queues:a:b app-database-queues:a:b:notify", "laravel", "app-database-queues:a:b"},
+        {"queues:{default} queues:{default}:notify"},
+        {"queues:high queues:low"},
+        {"user:7 user:7:notify user:7:reserved"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         char keys[256];
@@ -295,6 +317,13 @@ static void test_queues_get_their_own_families_if_their_group_is_too_large(void 
     assert_null(strchr(proposed, '*'));
 }
 
+static void test_each_library_counts_its_own_queues_for_a_group(void **state KW_UNUSED) {
+    population = 40;
+    run(laravel_beside_bullmq, 1000, 8);
+    assert_non_null(strstr(proposed, "bull:* "));
+    assert_non_null(strstr(proposed, "queues:default "));
+}
+
 static void test_the_queues_of_a_flow_take_the_lower_tag(void **state KW_UNUSED) {
     set_families("bull:a {bull:a}:* shapes :% hash-tag BBBB\nbull:b {bull:b}:* shapes :% hash-tag AAAA");
     run(bullmq_flows, 10, 5);
@@ -308,7 +337,7 @@ static void test_the_queues_of_a_flow_take_the_lower_tag(void **state KW_UNUSED)
 static void test_other_workloads_are_never_moved(void **state) {
     static void (*const workloads[])(void) = {
         bank,  bank_with_ledger, bank_with_fees, deposits_with_fees, cache,
-        users, tenants,          laravel,        unknown_queue,      users_with_bare_keys};
+        users, tenants,          fixed_keys,     unknown_queue,      users_with_bare_keys};
     for (unsigned i = 0; i < 3 * KW_ARRAY_LEN(workloads); i++) {
         start_over(state);
         population = 1000;
@@ -329,7 +358,7 @@ static void test_each_prefix_gets_one_stable_answer(void **state) {
         {users_with_bare_keys, "user:*", KW_VERDICT_PARALLEL, ""},
         {bank, "bank:account:*", KW_VERDICT_PARALLEL, ""},
         {bank_with_ledger, "bank:*", KW_VERDICT_PARALLEL, ""},
-        {laravel, "queues:default*", KW_VERDICT_FEW_KEYS, ""},
+        {fixed_keys, "tasks:default*", KW_VERDICT_FEW_KEYS, ""},
         {unknown_queue, "work:*", KW_VERDICT_SHARED_KEYS, "keyway-cli families set work '{work}:*'"},
         {celery, "*", KW_VERDICT_FEW_KEYS, ""},
         {rq, "rq:*", KW_VERDICT_MOVE, ""},
@@ -532,6 +561,7 @@ int main(void) {
         cmocka_unit_test_setup(test_a_burst_is_not_enough, start_over),
         cmocka_unit_test_setup(test_each_of_twenty_queues_gets_a_family, start_over),
         cmocka_unit_test_setup(test_queues_get_their_own_families_if_their_group_is_too_large, start_over),
+        cmocka_unit_test_setup(test_each_library_counts_its_own_queues_for_a_group, start_over),
         cmocka_unit_test_setup(test_the_queues_of_a_flow_take_the_lower_tag, start_over),
         cmocka_unit_test_setup(test_other_workloads_are_never_moved, start_over),
         cmocka_unit_test_setup(test_each_prefix_gets_one_stable_answer, start_over),
