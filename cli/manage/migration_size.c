@@ -255,7 +255,7 @@ void kw_cli_size_report(const struct kw_cli_size *size) {
         kw_report_progress("These slots hold about %s.", KW_CLI_BYTES(bytes));
     if (in_parts)
         kw_report_progress(
-            "Large keys are copied in parts. Commands such as SPOP and LREM make their writers wait for the copy.");
+            "Large keys are copied in parts. Commands such as SPOP make their writers wait for the copy.");
     report_delays(size);
     if (uncertain)
         kw_report_progress("Not every key of %u slot%s was measured, so there may be other large keys.", uncertain,

@@ -14,10 +14,21 @@
 
 enum { ATTEMPTS = 3, STABLE_US = 1000 * 1000, ABANDONED_US = 60 * 1000 * 1000 };
 enum { LOG_BYTES_MAX = 64 << 20 }; /* for all keys together; one round has to process it */
+/* The target repeats a round's LREM and LINSERT commands in one go, so their time is limited too. */
+enum { SEARCH_US_MAX = 100 * 1000, SEARCHED_ELEMENTS_PER_US = 20, COST_PER_US = 200 };
+enum { OPEN_QUIETLY = RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS };
+
+typedef struct {
+    kw_text address; /* the bytes of the pointer to its key argument */
+    kw_list argv;
+    uint64_t arrived_us;
+} logged_command;
 
 typedef struct {
     kw_arena arena;
-    kw_buffer items; /* an array of kw_event, or of kw_list for commands */
+    kw_buffer items;                    /* an array of kw_event, or of kw_list for commands */
+    kw_table by_address;                /* of logged_command */
+    uint64_t search_us, searched_at_us; /* how long the commands of its events have searched a list, and until when */
     size_t bytes;
     uint64_t epoch; /* of its commands */
     bool is_incomplete;
@@ -82,7 +93,71 @@ void kw_followed_note_command(rm_command *command) {
         kw_text *argv = kw_arena_alloc(&log->arena, (size_t)argc * sizeof *argv);
         for (int i = 0; i < argc; i++) argv[i] = keep(log, kw_argument(command, i));
         kw_buffer_append(&log->items, &(kw_list){argv, (size_t)argc}, sizeof(kw_list));
+        uintptr_t address = (uintptr_t)rm.CommandFilterArgGet(command, at);
+        logged_command *logged = kw_table_put(&log->by_address, &log->arena,
+                                              (kw_text){(const char *)&address, sizeof address}, sizeof *logged);
+        logged->argv = (kw_list){argv, (size_t)argc};
+        logged->arrived_us = kw_server_clock_us();
     }
+}
+
+/*
+ * Returns the command that is sending an event, or NULL. The order of the log does not tell, because a command may
+ * change nothing, or wait inside MULTI while others run. But an event carries the command's own key argument, and no
+ * later command can get that address while this one exists.
+ */
+static const logged_command *find_cause(const followed_key *key, const rm_string *key_name) {
+    uintptr_t address = (uintptr_t)key_name;
+    const logged_command *found = NULL;
+    for (uint64_t age = 0; age < 2 && !found; age++) {
+        const change_log *log = &key->commands[(kw_queued_epoch - age) % 2];
+        if (log->is_incomplete) return NULL;
+        found = kw_table_get(&log->by_address, (kw_text){(const char *)&address, sizeof address});
+    }
+    return found;
+}
+
+static kw_list read_list(kw_arena *arena, kw_text name, long long first, long long count) {
+    kw_buffer elements = {.arena = arena};
+    rm_key *list = rm.OpenKey(kw_context, find_key(name)->name, OPEN_QUIETLY);
+    if (!list) return (kw_list){0};
+    for (long long i = first; i < first + count; i++) {
+        rm_string *element = rm.ListGet(list, i);
+        if (!element) break;
+        kw_buffer_push(&elements, kw_arena_copy(arena, kw_text_of(element)));
+        rm.FreeString(NULL, element);
+    }
+    rm.CloseKey(list);
+    return kw_buffer_list(&elements);
+}
+
+/* The time since the command arrived may include a wait inside MULTI, so the list's length bounds it. */
+static void charge_search(change_log *events, const logged_command *command, long long length) {
+    uint64_t began_us = command->arrived_us > events->searched_at_us ? command->arrived_us : events->searched_at_us;
+    events->searched_at_us = kw_server_clock_us();
+    uint64_t took_us = events->searched_at_us - began_us, max_us = (uint64_t)length / SEARCHED_ELEMENTS_PER_US;
+    events->is_incomplete |= events->search_us > SEARCH_US_MAX;
+    events->search_us += took_us < max_us ? took_us : max_us;
+}
+
+/* Returns the steps for an event of a list. On failure, the log becomes incomplete. */
+static kw_text record_steps(rm_context *context, followed_key *key, kw_text name, rm_string *key_name) {
+    kw_list_event event = {name, .read = read_list};
+    rm_key *list = rm.OpenKey(context, key_name, OPEN_QUIETLY);
+    if (list) {
+        event.length = (long long)rm.ValueLength(list);
+        rm.CloseKey(list);
+    }
+    const logged_command *cause = find_cause(key, key_name);
+    if (cause) event.command = cause->argv;
+    if (cause && (kw_text_is(name, "lrem") || kw_text_is(name, "linsert")))
+        charge_search(&key->events, cause, event.length);
+    kw_arena arena = {0};
+    kw_part part = {.arena = &arena, .steps.arena = &arena};
+    if (!kw_value_record(&part, &key->value, &event)) key->events.is_incomplete = true;
+    kw_text steps = keep(&key->events, kw_buffer_contents(&part.steps));
+    kw_arena_clear(&arena);
+    return steps;
 }
 
 /* The expiry time is read only at the end. */
@@ -90,12 +165,13 @@ static int on_key_event(rm_context *context, int type, const char *name, rm_stri
     if (other_listener) other_listener(context, type, name, key_name);
     followed_key *key = keys ? find_key(kw_text_of(key_name)) : NULL;
     if (!key || strcmp(name, "expire") == 0 || strcmp(name, "persist") == 0) return RM_OK;
-    int mode = RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS;
-    rm_key *list = type == RM_ON_LIST ? rm.OpenKey(context, key_name, mode) : NULL;
-    kw_event event = {keep(&key->events, (kw_text){name, strlen(name)}), list ? (long long)rm.ValueLength(list) : 0};
+    kw_event event = {.name = keep(&key->events, (kw_text){name, strlen(name)})};
+    if (kw_value_needs_records(&key->value)) {
+        key->events.is_incomplete |= type != RM_ON_LIST;
+        if (!key->events.is_incomplete) event.steps = record_steps(context, key, event.name, key_name);
+    }
     if (!key->events.is_incomplete) kw_buffer_append(&key->events.items, &event, sizeof event);
     key->was_deleted |= strcmp(name, "del") == 0;
-    if (list) rm.CloseKey(list);
     return RM_OK;
 }
 
@@ -284,6 +360,7 @@ kw_follow_status kw_followed_read(kw_part *part, kw_text ack, kw_follow_mode mod
     used_us = kw_server_clock_us();
     kw_queued_update(mode.closes_multi);
     for (followed_key **link = &keys, *key; (key = *link); part->error.length = part->steps.length = 0) {
+        status.change_cost += (long long)key->events.search_us * COST_PER_US;
         bool stays = read_key(key, part, ack, mode);
         if (part->steps.length)
             kw_transfer_add(key->target,

@@ -83,6 +83,37 @@ static long long ltrim(const request *r) {
     return 0;
 }
 
+static bool has_element_at(const request *r, long long index, const rm_string *wanted) {
+    rm_string *element = rm.ListGet(r->key, index);
+    if (!element) return false;
+    bool is_equal = kw_text_equals(kw_text_of(element), kw_text_of(wanted));
+    rm.FreeString(calling, element);
+    return is_equal;
+}
+
+static long long lset(const request *r) {
+    return -rm.ListSet(r->key, number_at(r, 0), r->args[1]);
+}
+
+static long long linsert(const request *r) {
+    bool is_after = kw_text_is(kw_text_of(r->args[0]), "after");
+    for (long long i = 0; i < r->length; i++)
+        if (has_element_at(r, i, r->args[1])) return -rm.ListInsert(r->key, i + is_after, r->args[2]);
+    return 0;
+}
+
+/* The count is not 0. */
+static long long lrem(const request *r) {
+    long long count = number_at(r, 0), removed = 0;
+    for (long long i = 0; i < r->length && removed != count && -removed != count; i++) {
+        long long index = count > 0 ? i - removed : r->length - 1 - i;
+        if (!has_element_at(r, index, r->args[1])) continue;
+        if (rm.ListDelete(r->key, index) != RM_OK) return -1;
+        removed++;
+    }
+    return removed;
+}
+
 static long long setrange(const request *r) {
     kw_text bytes = kw_text_of(r->args[1]);
     size_t offset = (uint32_t)number_at(r, 0), end = offset + bytes.length;
@@ -111,6 +142,9 @@ static const struct command {
     {"LPUSH", write_elements, 1, RM_TYPE_LIST, true},
     {"RPUSH", write_elements, 1, RM_TYPE_LIST, true},
     {"LTRIM", ltrim, 2, RM_TYPE_LIST, true},
+    {"LSET", lset, 2, RM_TYPE_LIST, true},
+    {"LINSERT", linsert, 3, RM_TYPE_LIST, true},
+    {"LREM", lrem, 2, RM_TYPE_LIST, true},
     {"LLEN", get_length, 0, RM_TYPE_LIST, false},
     {"SETRANGE", setrange, 2, RM_TYPE_STRING, true},
     {"STRLEN", get_length, 0, RM_TYPE_STRING, false},

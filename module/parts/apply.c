@@ -108,7 +108,8 @@ static const struct {
     {"xcfgset", 1, run_command},     {"xgroup", 2, run_command},     {"pexpireat", 1, run_command},
     {"persist", 1, run_command},     {"expect", 3, expect_length},   {"expect-pending", 3, expect_pending},
     {"trim-below", 3, trim},         {"trim-above", 3, trim},        {"set-consumers", 2, set_consumers},
-    {"set-pending", 4, set_pending},
+    {"set-pending", 4, set_pending}, {"lset", 1, run_command},       {"linsert", 1, run_command},
+    {"lrem", 1, run_command},
 };
 
 void kw_part_apply(kw_part *part, kw_text copy, kw_text steps) {

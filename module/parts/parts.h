@@ -45,9 +45,11 @@ typedef struct {
     kw_arena arena;
     bool has_ended;
     long long length, free_elements; /* at the last read, and added since */
-    kw_buffer last_member;           /* of a sorted set */
+    kw_buffer last_member;           /* of a sorted set or a list: the one before the cursor */
     double last_score;
-    kw_table groups; /* of a stream */
+    long long appended;    /* to the unread end of a list, since the last kw_value_follow() */
+    long long search_debt; /* in bytes: searches of a list add to it, and reads pay it off */
+    kw_table groups;       /* of a stream */
     long long entries_added;
     kw_stream_id trimmed; /* the copy has no earlier entry */
 } kw_value;
@@ -55,8 +57,17 @@ typedef struct {
 /* A keyspace event. It proves a change, but names no element. */
 typedef struct {
     kw_text name;
-    long long length; /* of a list, afterward */
+    kw_text steps; /* from kw_value_record() */
 } kw_event;
+
+/* A keyspace event of a list, at the moment when it happens. */
+typedef struct {
+    kw_text name;
+    long long length; /* afterward */
+    kw_list command;  /* that has caused it, or empty if that is unknown */
+    /* Returns elements of the list, or fewer than `count` at its end. An event handler cannot run commands. */
+    kw_list (*read)(kw_arena *arena, kw_text key, long long first, long long count);
+} kw_list_event;
 
 /* What has happened to a key. A command names elements, but may have failed, or may not have run yet. */
 typedef struct {
@@ -82,6 +93,10 @@ long long kw_value_size(kw_part *part, kw_text name, long long limit);
 const kw_value_type *kw_value_type_of(kw_part *part, kw_text name);
 /* Adds steps until the value is complete or the budget is spent. They do not include its expiry time. */
 void kw_value_read(kw_part *part, kw_value *value);
+/* Returns true if kw_value_follow() works only after kw_value_record() has seen every event. That is so for a list. */
+bool kw_value_needs_records(const kw_value *value);
+/* Adds the steps for one event, without using `call`. Returns false if the copy must start over. */
+bool kw_value_record(kw_part *part, kw_value *value, const kw_list_event *event);
 /* Adds the steps that update what has been copied. Returns false if the copy must start over. */
 bool kw_value_follow(kw_part *part, kw_value *value, const kw_changes *changes);
 

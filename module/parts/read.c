@@ -1,4 +1,4 @@
-/* Reads and follows a value of any type. Commands are never replayed. They only tell which elements to read again. */
+/* Reads and follows a value of any type. Except for a list, commands only tell which elements to read again. */
 #include "module/parts/internal.h"
 
 /* ---- For the types */

@@ -1,6 +1,4 @@
 /* Lists and strings. A copy has the elements or bytes before the cursor's position. */
-#include <stdlib.h>
-
 #include "module/parts/internal.h"
 
 static long long clamp(long long number, long long max) {
@@ -12,7 +10,21 @@ static kw_text read_range(kw_part *part, const kw_value *value, kw_text command,
                                    kw_part_number(part, (long long)(first + count - 1))));
 }
 
-/* ---- Lists */
+/*
+ * ---- Lists
+ *
+ * An element has no name, and its index changes with every pop, so it cannot be read again later. Each event therefore
+ * becomes steps at once. After them, the copy is a prefix of the list again.
+ */
+
+/* A search stops after about 50 ms. Reading a byte pays for searching several. */
+enum { SEARCH_DEBT_MAX = 64 << 20, SEARCH_RATIO = 16, SEARCH_CHUNK = 256 };
+
+static void set_last_element(kw_value *value, kw_text element) {
+    value->last_member.arena = &value->arena;
+    value->last_member.length = 0;
+    kw_buffer_text(&value->last_member, element);
+}
 
 static bool read_list(kw_part *part, kw_value *value) {
     kw_text reply = read_range(part, value, TEXT("LRANGE"), value->cursor.position, kw_value_chunk(value));
@@ -20,59 +32,203 @@ static bool read_list(kw_part *part, kw_value *value) {
     size_t count = 0, bytes = 0;
     while (count < elements.count && bytes < 2UL * KW_CHUNK_BYTES) bytes += elements.items[count++].length;
     value->cursor.position += count;
+    if (count) set_last_element(value, elements.items[count - 1]);
+    if (value->search_debt > 0) value->search_debt -= SEARCH_RATIO * (long long)(bytes + count * KW_ELEMENT_COST);
     kw_part_charge(part, value, count, bytes);
     kw_part_add_all(part, TEXT("RPUSH"), (kw_list){elements.items, count});
     return value->cursor.position >= (uint64_t)value->length;
 }
 
-/* Returns "lpop" or "rpop" if every LTRIM removes elements only from that end. */
-static kw_text trimmed_end(const kw_changes *changes) {
-    bool keeps_head = true, keeps_tail = true;
-    for (size_t i = 0; i < changes->command_count; i++) {
-        if (!kw_text_is(changes->commands[i].items[0], "ltrim")) continue;
-        keeps_head &= kw_text_is(kw_list_at(changes->commands[i], 2), "0");
-        keeps_tail &= kw_text_is(kw_list_at(changes->commands[i], 3), "-1");
-    }
-    return keeps_head ? TEXT("rpop") : keeps_tail ? TEXT("lpop") : TEXT("");
+/* An event that is being recorded. The functions that take it return false if the copy must start over. */
+typedef struct {
+    kw_part *part;
+    kw_value *value;
+    const kw_list_event *event;
+    long long copied;  /* the length of the copy after the steps so far */
+    long long growth;  /* of the list; negative if it has shrunk */
+    bool was_whole;    /* the copy had the entire list */
+    bool has_new_last; /* the copy may end with another element now */
+} list_change;
+
+static kw_list read_elements(const list_change *change, long long first, long long count) {
+    return change->event->read(change->part->arena, change->value->name, first, count);
 }
 
-/* The list consists of `head` new elements, `kept` elements that the copy has after its first `dropped`, and the rest.
- */
-static bool follow_list(kw_part *part, kw_value *value, const kw_changes *changes) {
-    long long head = 0, kept = (long long)value->cursor.position, dropped = 0, length = value->length;
-    kw_text trim = trimmed_end(changes);
-    for (size_t i = 0; i < changes->event_count; i++) {
-        bool is_trim = kw_text_is(changes->events[i].name, "ltrim");
-        kw_text event = is_trim ? trim : changes->events[i].name;
-        long long count = llabs(changes->events[i].length - length);
-        if (is_trim ? trim.length == 0 : count == 0) return false; /* an LMOVE that rotates keeps the length */
-        length += kw_text_contains(event, "push") ? count : -count;
-        if (kw_text_is(event, "lpush")) {
-            head += count;
-        } else if (kw_text_is(event, "rpush")) {
-            value->free_elements += count;
-        } else if (kw_text_is(event, "lpop")) {
-            dropped += clamp(count - head, kept);
-            kept -= clamp(count - head, kept);
-            head = clamp(head - count, head);
-        } else {
-            head = clamp(head, length);
-            kept = clamp(kept, length - head);
+static bool is_caused_by(const list_change *change, const char *command) {
+    return kw_text_is(kw_list_at(change->event->command, 0), command);
+}
+
+/* Reads the command's first argument after the key. A negative index counts from the end. */
+static bool parse_index(const list_change *change, long long *index) {
+    if (!kw_text_to_integer(kw_list_at(change->event->command, 2), index)) return false;
+    if (*index < 0) *index = clamp(*index + change->value->length, change->value->length);
+    return true;
+}
+
+static void keep_range(list_change *change, long long first, long long count) {
+    kw_part *part = change->part;
+    change->copied = clamp(count, count);
+    if (count > 0)
+        kw_part_add(part, LIST(TEXT("LTRIM"), kw_part_number(part, first), kw_part_number(part, first + count - 1)));
+    else
+        kw_part_add(part, LIST(TEXT("UNLINK")));
+}
+
+/* Drops the end of the copy, which is then read again. */
+static void keep_prefix(list_change *change, long long count) {
+    keep_range(change, 0, count);
+    change->has_new_last = true;
+}
+
+static bool record_push(list_change *change, bool is_head) {
+    /* A move within one list has already popped its element, but reports that in its next event. */
+    bool is_move = is_caused_by(change, "lmove") || is_caused_by(change, "blmove") ||
+                   is_caused_by(change, "rpoplpush") || is_caused_by(change, "brpoplpush");
+    if (change->growth == 0 && is_move) change->growth = 1;
+    if (change->growth <= 0) return false;
+    if (!is_head && !change->was_whole) {
+        change->value->appended += change->growth;
+        return true;
+    }
+    kw_list added = read_elements(change, is_head ? 0 : change->event->length - change->growth, change->growth);
+    kw_buffer_header(&change->part->steps, '*', 1 + (long long)added.count);
+    kw_buffer_bulk(&change->part->steps, is_head ? TEXT("LPUSH") : TEXT("RPUSH"));
+    for (size_t i = 0; i < added.count; i++)
+        kw_buffer_bulk(&change->part->steps, added.items[is_head ? added.count - 1 - i : i]);
+    change->has_new_last = change->copied == 0;
+    change->copied += change->growth;
+    return (long long)added.count == change->growth;
+}
+
+/* The list has lost `dropped` elements at its head, and any others at its tail. */
+static bool record_trim(list_change *change, long long dropped) {
+    if (dropped < 0 || dropped > -change->growth) return false;
+    long long kept = clamp(change->copied - dropped, change->event->length);
+    if (kept < change->copied) keep_range(change, dropped, kept);
+    return true;
+}
+
+static bool record_set(list_change *change, long long index) {
+    kw_text element = kw_list_at(change->event->command, 3);
+    if (index < change->copied)
+        kw_part_add(change->part, LIST(TEXT("LSET"), kw_part_number(change->part, index), element));
+    change->has_new_last = index == change->copied - 1;
+    return change->growth == 0;
+}
+
+/* If the copy has the pivot, it has the first one. Otherwise, LINSERT does nothing there. */
+static bool record_insert(list_change *change) {
+    kw_list argv = change->event->command;
+    kw_part_add(change->part, LIST(TEXT("LINSERT"), kw_list_at(argv, 2), kw_list_at(argv, 3), kw_list_at(argv, 4)));
+    keep_prefix(change, change->copied + change->was_whole);
+    change->value->appended++;
+    return change->growth == 1;
+}
+
+/* Returns how many of the removed elements the copy has, by how far its last element has moved; or -1 if unclear. */
+static long long count_removed_in_copy(const list_change *change, kw_text removed) {
+    kw_text last = kw_buffer_contents(&change->value->last_member);
+    if (change->was_whole) return -change->growth;
+    if (kw_text_equals(last, removed) || -change->growth > SEARCH_CHUNK) return -1;
+    long long first = clamp(change->copied - 1 + change->growth, change->copied), count = -1;
+    kw_list candidates = read_elements(change, first, change->copied - first);
+    for (size_t i = 0; i < candidates.count; i++) {
+        if (!kw_text_equals(candidates.items[i], last)) continue;
+        if (count >= 0) return -1;
+        count = change->copied - 1 - (first + (long long)i);
+    }
+    return count;
+}
+
+/* Sets `index` to that of the last such element in the list, or to -1. Returns false if that takes too long. */
+static bool find_last(const list_change *change, kw_text element, long long *index) {
+    kw_value *value = change->value;
+    *index = -1;
+    for (long long end = change->event->length; end > 0 && *index < 0; end -= SEARCH_CHUNK) {
+        if (value->search_debt > SEARCH_DEBT_MAX) return false;
+        kw_arena scratch = {0};
+        long long first = clamp(end - SEARCH_CHUNK, end);
+        kw_list chunk = change->event->read(&scratch, value->name, first, end - first);
+        for (size_t i = 0; i < chunk.count; i++) {
+            value->search_debt += KW_ELEMENT_COST + (long long)chunk.items[i].length;
+            if (kw_text_equals(chunk.items[i], element)) *index = first + (long long)i;
         }
+        kw_arena_clear(&scratch);
     }
-    kw_part_add(part, kept > 0
-                          ? LIST(TEXT("LTRIM"), kw_part_number(part, dropped), kw_part_number(part, dropped + kept - 1))
-                          : LIST(TEXT("UNLINK")));
-    kw_list added =
-        kw_reply_strings(part->arena, head > 0 ? read_range(part, value, TEXT("LRANGE"), 0, (uint64_t)head) : TEXT(""));
-    kw_buffer reversed = {.arena = part->arena};
-    while (added.count > 0) kw_buffer_push(&reversed, added.items[--added.count]);
-    kw_part_add_all(part, TEXT("LPUSH"), kw_buffer_list(&reversed));
-    value->cursor.position = (uint64_t)(head + kept);
-    return length == kw_part_integer(part, LIST(TEXT("LLEN"), value->name));
+    return true;
 }
 
-const kw_value_type kw_list_type = {"list", "LLEN", "lpush rpush lpop rpop ltrim ", .read = read_list,
+/*
+ * From the head, LREM meets the same elements in a prefix as in the list. From the tail, it does not: if the list is
+ * "x a x" and the copy is "x a", then LREM -1 x must leave the copy alone.
+ */
+static bool record_remove(list_change *change) {
+    kw_part *part = change->part;
+    kw_text limit = kw_list_at(change->event->command, 2), element = kw_list_at(change->event->command, 3);
+    long long survivor = -1;
+    if (change->growth >= 0) return false;
+    if (change->copied == 0) return true;
+    if (kw_text_skip(&limit, "-")) {
+        long long count = count_removed_in_copy(change, element);
+        if (count > 0) kw_part_add(part, LIST(TEXT("LREM"), kw_part_number(part, -count), element));
+        if (count >= 0) {
+            change->copied -= count;
+            return true;
+        }
+        if (!find_last(change, element, &survivor)) return false;
+    }
+    if (survivor >= 0) { /* nothing before it has changed */
+        keep_prefix(change, clamp(survivor + 1, change->copied));
+    } else {
+        kw_part_add(part, LIST(TEXT("LREM"), kw_part_number(part, -change->growth), element));
+        keep_prefix(change, change->copied + change->growth);
+    }
+    return true;
+}
+
+static bool record_change(list_change *change) {
+    kw_text name = change->event->name;
+    long long index;
+    if (kw_text_is(name, "lpush")) return record_push(change, true);
+    if (kw_text_is(name, "rpush")) return record_push(change, false);
+    if (kw_text_is(name, "lpop")) return change->growth < 0 && record_trim(change, -change->growth);
+    if (kw_text_is(name, "rpop")) return change->growth < 0 && record_trim(change, 0);
+    if (kw_text_is(name, "ltrim") && is_caused_by(change, "ltrim"))
+        return parse_index(change, &index) && record_trim(change, index);
+    if (kw_text_is(name, "lset") && is_caused_by(change, "lset"))
+        return parse_index(change, &index) && record_set(change, index);
+    if (kw_text_is(name, "linsert") && is_caused_by(change, "linsert")) return record_insert(change);
+    if (kw_text_is(name, "lrem") && is_caused_by(change, "lrem")) return record_remove(change);
+    return false;
+}
+
+bool kw_value_needs_records(const kw_value *value) {
+    return value->type == &kw_list_type;
+}
+
+bool kw_value_record(kw_part *part, kw_value *value, const kw_list_event *event) {
+    list_change change = {part, value, event, (long long)value->cursor.position,
+                          .growth = event->length - value->length};
+    change.was_whole = change.copied == value->length;
+    if (event->length == 0 || !record_change(&change)) return false;
+    value->length += change.growth;
+    value->cursor.position = (uint64_t)change.copied;
+    if (change.has_new_last && change.copied > 0 && change.copied < value->length)
+        set_last_element(value, kw_list_at(read_elements(&change, change.copied - 1, 1), 0));
+    return true;
+}
+
+static bool follow_list(kw_part *part, kw_value *value, const kw_changes *changes) {
+    for (size_t i = 0; i < changes->event_count; i++) {
+        if (!changes->events[i].steps.bytes) return false; /* it was not recorded */
+        kw_buffer_text(&part->steps, changes->events[i].steps);
+    }
+    value->free_elements = value->appended;
+    value->appended = 0;
+    return value->length == kw_part_integer(part, LIST(TEXT("LLEN"), value->name));
+}
+
+const kw_value_type kw_list_type = {"list", "LLEN", "lpush rpush lpop rpop ltrim lset linsert lrem ", .read = read_list,
                                     .follow = follow_list};
 
 /* ---- Strings */

@@ -209,6 +209,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(void *, DictNextC, void *, size_t *, void **)                                                                    \
     X(void, DictIteratorStop, void *)                                                                                  \
     X(int, ZsetAdd, rm_key *, double, rm_string *, int *)                                                              \
+    X(int, ZsetScore, rm_key *, rm_string *, double *)                                                                 \
     X(int, ZsetRem, rm_key *, rm_string *, int *)                                                                      \
     X(int, ZsetFirstInScoreRange, rm_key *, double, double, int, int)                                                  \
     X(int, ZsetLastInScoreRange, rm_key *, double, double, int, int)                                                   \
@@ -217,6 +218,10 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(rm_string *, ZsetRangeCurrentElement, rm_key *, double *)                                                        \
     X(int, ListPush, rm_key *, int, rm_string *)                                                                       \
     X(rm_string *, ListPop, rm_key *, int)                                                                             \
+    X(rm_string *, ListGet, rm_key *, long)                                                                            \
+    X(int, ListSet, rm_key *, long, rm_string *)                                                                       \
+    X(int, ListInsert, rm_key *, long, rm_string *)                                                                    \
+    X(int, ListDelete, rm_key *, long)                                                                                 \
     X(int, StringTruncate, rm_key *, size_t)                                                                           \
     X(int, SetLRU, rm_key *, long long)                                                                                \
     X(int, SetLFU, rm_key *, long long)                                                                                \

@@ -86,6 +86,30 @@ class List(Value):
         return c("LRANGE", self.key, 0, -1)
 
 
+class EditedList(List):
+    """Also changes in the middle. A third of it has distinct elements, a third has repeated ones, and a third has long runs."""
+
+    def element(self, i):
+        return ["job %030d" % (i, i * 7919 % 101, i // 40)[i // 200 % 3]]
+
+    def old(self):
+        return self.element(self.random.randrange(self.size))[0]
+
+    def writes(self):
+        choice, ends = self.random.choice, ("LEFT", "RIGHT")
+        element = choice([self.new(), self.old(), self.old(), "", 7])
+        return [
+            (choice(["LPUSH", "RPUSH"]), element, *(self.old() for _ in range(self.number(16)))),
+            (choice(["LPOP", "RPOP"]), self.number()),
+            ("LTRIM", self.number(2) - 1, -self.number(2)),
+            ("LMOVE", self.key, choice(ends), choice(ends)),
+            ("LSET", self.random.randint(-self.size, self.size), element),
+            ("LINSERT", choice(["BEFORE", "after"]), self.old(), element),
+            ("LREM", choice([0, 1, 1, 1, 3]), element),
+            ("LREM", choice([-1, -1, -1, -2, -9]), element),
+        ]
+
+
 class String(Value):
     def fill(self):
         return [("APPEND", self.key, self.random.randbytes(self.size)) for _ in range(64)]

@@ -126,6 +126,42 @@ class Following(Base):
         self.finish(write)
         self.assertEqual(self.restarts(), 0)
 
+    def test_random_edits_of_lists_are_followed(self):
+        """The lists are copied one after the other, so the edits meet empty, partial and complete copies."""
+        self.create(*[large_keys.EditedList] * 4, size=6000)
+        script = "return redis.pcall(ARGV[1], KEYS[1], unpack(ARGV, 2))"
+
+        def write():
+            for value in self.values:
+                plain, first, scripted, last = (value.write()[0] for _ in range(4))
+                commands = [plain, ("MULTI",), first, ("EVAL", script, 1, value.key, scripted[0], *scripted[2:]), last, ("EXEC",)]
+                for client in (self.c, self.plain):
+                    client.pipeline(commands)
+
+        self.start_slowly()
+        while "move staging" in self.record():
+            write()
+        self.finish(write)
+        self.assertEqual(self.restarts(), 0)
+        with self.cluster.replicas_of(self.target)[0].client() as replica:
+            replica.ok("READONLY")
+            wait_until(lambda: all(value.read(replica) == value.read(self.plain) for value in self.values), 30, "the replica to agree")
+
+    @pytest.mark.core
+    @pytest.mark.asan
+    @pytest.mark.long
+    def test_edits_of_a_list_are_followed_in_the_order_in_which_they_run(self):
+        key = self.create(large_keys.List, size=40000)
+        queued = [("LSET", key, 3, "late"), ("LREM", key, 1, "missing"), ("LREM", key, -1, "twice"), ("LINSERT", key, "AFTER", "late", "new")]
+        self.start_slowly()
+        with self.source.client() as direct:
+            direct.pipeline([("MULTI",), *queued])
+            self.both(("LSET", key, 3, "early"), ("LSET", key, 5, "twice"), ("RPUSH", key, "twice"), ("LREM", key, 1, "job %030d" % 1))
+            direct.ok("EXEC")
+        self.plain.pipeline(queued)
+        self.finish(lambda: None)
+        self.assertEqual(self.restarts(), 0)
+
     def test_a_queued_command_runs_several_parts_later(self):
         key = self.create(large_keys.String)
         self.start_slowly()
@@ -174,7 +210,7 @@ class Following(Base):
 
         def write():
             self.plain("SREM", members, self.c.ok("SPOP", members))
-            self.both(("ZREMRANGEBYRANK", board, 500, 500), ("LSET", queue, 7, self.values[2].new()))
+            self.both(("ZREMRANGEBYRANK", board, 500, 500), ("SORT", queue, "BY", "nosort", "STORE", queue))
             self.write()
 
         self.start()
