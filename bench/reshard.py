@@ -12,7 +12,7 @@
                Run RENAME and ZUNIONSTORE on a million members across shards, next to a plain server
   learning     Learn a busy BullMQ queue that has a million finished jobs
 
-The last four run only if --only lists them. Their baseline is commit 765f4c56.
+The last four run only if --only lists them. Their baseline is commit 765f4c56, or e99e8600 for scale-in.
 
 Every migration starts from a new cluster with the same data, and the methods take turns. The load always goes through
 a Keyway proxy, so only the migration method differs. Afterward, every node must have the expected number of keys, and
@@ -61,6 +61,7 @@ def parse(args):
     parser.add_argument("--size", type=int, default=100, help="Use small values of this many bytes (default: %(default)s)")
     parser.add_argument("--server", default="redis-8.8", help="Use redis-8.8, valkey-9.1 or this server binary, except for cpu and slot (default: %(default)s)")
     parser.add_argument("--baseline", action="store_true", help="Also run commit %s, which is built in build-baseline/ on first use" % BASELINE)
+    parser.add_argument("--no-controls", dest="controls", action="store_false", help="Skip redis-cli and the run without a migration in scale-in and empty-slots")
     parser.add_argument("--atomic", action="store_true", help="Also run keyway-cli with --atomic")
     parser.add_argument("--floor", action="store_true", help="Also run the server's atomic migration with raw commands")
     parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")

@@ -2,8 +2,10 @@
 
 import contextlib
 import functools
+import itertools
 import json
 import os
+import re
 import statistics
 import subprocess
 import threading
@@ -16,7 +18,7 @@ import measure
 import meta_harness
 import reshard_data as data
 
-BASELINE = "765f4c56"
+BASELINE, SCALE_IN_BASELINE = "765f4c56", "e99e8600"
 ROWS = ("scale-in", "empty-slots")
 BOARD, STREAM, QUEUE = data.Leaderboard.KEY, "{board}events", "{board}jobs"
 WRITES_PER_S, EMPTY_SLOTS, TIMEOUT_S = 5000, 2048, 900
@@ -28,6 +30,7 @@ class System(contextlib.ExitStack):
     def __init__(self, bin_dir, server):
         super().__init__()
         self.bin_dir, self.server = bin_dir, server
+        self.reports = []  # the time and the numbers of each reply to KEYWAY OPS
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir or harness.bin_path("")):
             self.cluster = measure.cluster(2, 1, 15000, program=server)
         self.callback(self.cluster.stop)
@@ -52,7 +55,8 @@ class System(contextlib.ExitStack):
             leader = self.meta.leader()
             leader.keyway("RESHARD", slots, "FROM", self.source.id, "TO", self.target.id, *["LARGE"] * (BASELINE in self.bin_dir))
             with leader.raw(timeout=TIMEOUT_S) as c:
-                while c("KEYWAY", "OPS") and time.monotonic() - began < TIMEOUT_S:
+                while (ops := c("KEYWAY", "OPS")) and time.monotonic() - began < TIMEOUT_S:
+                    self.reports.append((time.monotonic(), dict(re.findall(r"(\w+)=(\d+)", str(ops)))))
                     time.sleep(0.02)
                 has_moved = b" moved=%d " % slots in c.ok("KEYWAY", "GET", "operations", "move")
         else:
@@ -106,6 +110,11 @@ def fill(system, members):
     wait_for_rewrites(system.cluster.nodes)
 
 
+def longest_standstill_s(reports):
+    groups = itertools.groupby(reports, lambda report: [report[1].get(name) for name in ("moved", "now", "copied")])
+    return max((same[-1][0] - same[0][0] for same in (list(group) for _, group in groups)), default=0)
+
+
 def scale_in(system, options, idle_s=0):
     """Moves all slots but one, because redis-cli fails when its source becomes a replica. With `idle_s`, only runs the load."""
     members, stop = int(5000000 * options.scale), threading.Event()
@@ -115,13 +124,18 @@ def scale_in(system, options, idle_s=0):
     events = [("XADD", STREAM, "MAXLEN", "~", members // 25, "*", "n", 0), ("XREADGROUP", "GROUP", "group", "reader", "STREAMS", STREAM, ">")]
     pipelines = [[("ZINCRBY", BOARD, 1, "probe")], [("INCR", system.cluster.key(shard)) for shard in range(2)], [*events, ("LPUSH", QUEUE, "job"), ("RPOP", QUEUE)]]
     workers = [harness.Worker(probe, system.proxy, stop, commands) for commands in pipelines] + [harness.Worker(write_scores, system, stop, members)]
-    seconds, has_moved = (idle_s, not stop.wait(idle_s)) if idle_s else system.migrate(harness.SLOTS // 2 - 1)
+    with measure.CpuTimer({"source": [system.source.proc.pid], "target": [system.target.proc.pid]}) as timer:
+        seconds, has_moved = (idle_s, not stop.wait(idle_s)) if idle_s else system.migrate(harness.SLOTS // 2 - 1)
     stop.set()
     waits, errors = zip(*(worker.finish(TIMEOUT_S) for worker in workers))
     return {
         "Seconds": seconds,
         "Longest wait on the board, ms": waits[0],
         "On other keys, ms": waits[1],
+        "Longest time without progress, s": longest_standstill_s(system.reports),
+        "Mean pace, %": statistics.mean([int(numbers.get("pace", 100)) for _, numbers in system.reports] or [100]),
+        "Source CPU, ms": timer.spent["source"] * 1e3,
+        "Target CPU, ms": timer.spent["target"] * 1e3,
         "Extra source memory, % of the board": 100 * memory.finish(TIMEOUT_S) / key_bytes,
         "Errors": sum(errors),
         "Incomplete": not has_moved or (system.source if idle_s else system.target)("ZCARD", BOARD) != members + 1,
@@ -140,17 +154,19 @@ def on_system(bin_dir, server, row, *args):
         return row(system, *args)
 
 
-def keyway_methods(server, row, options, *args):
+def keyway_methods(server, row, options, *args, commit=BASELINE):
     builds = {"Keyway": harness.bin_path("")}
     if options.baseline:
-        builds["Commit " + BASELINE] = baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"])
+        builds["Commit " + commit] = baseline.build(commit, ["keyway-proxy", "keyway-meta", "keyway-module"])
     return {method: functools.partial(on_system, bin_dir, server, row, options, *args) for method, bin_dir in builds.items()}
 
 
 def run(name, server, options):
     row, samples = scale_in if name == "scale-in" else empty_slots, {}
-    methods = {**keyway_methods(server, row, options), "redis-cli": lambda: on_system(None, server, row, options)}
-    if row is scale_in:  # The longest wait grows with the time observed, so the control lasts as long as the migration.
+    methods = keyway_methods(server, row, options, commit=SCALE_IN_BASELINE if row is scale_in else BASELINE)
+    if options.controls:
+        methods["redis-cli"] = lambda: on_system(None, server, row, options)
+    if options.controls and row is scale_in:  # The longest wait grows with the time observed, so the control lasts as long as the migration.
         methods["No migration"] = lambda: on_system(harness.bin_path(""), server, row, options, samples["Keyway"][-1]["Seconds"])
     compare(name, server, options, methods, samples)
 

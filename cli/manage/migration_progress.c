@@ -189,6 +189,8 @@ void kw_cli_migration_describe(struct kw_str *out, const char *text) {
     const char *waits = strstr(text, " waits=");
     kw_str_printf(out, "%llu of %llu slots, %llu key%s", slots_of(text), field(text, "total"), keys_of(text),
                   KW_CLI_PLURAL(keys_of(text)));
+    unsigned long long copied = field(text, "copied");
+    if (copied > 0) kw_str_printf(out, "; %s of large keys copied", KW_CLI_BYTES(copied));
     if (strstr(text, " paused=yes") != NULL)
         kw_str_append_text(out, "; paused (run `keyway-cli ops resume` to continue)");
     else if (strstr(text, " cancelled=yes") != NULL)
@@ -242,7 +244,7 @@ static void progress_update(struct progress *progress, const struct kw_migration
     progress->done_ms = elapsed_ms;
 }
 
-/* The nodes report nothing until a window is complete, so a large key looks like a stall. */
+/* Explains why the numbers of slots and keys stand still. */
 static void large_keys_print(struct progress *progress, const struct kw_migration_op *op, bool terminal) {
     for (size_t i = 0; i < KW_CLI_LARGE_KEYS_MAX && size.large_keys[i].bytes > 0; i++) {
         const struct kw_cli_large_key *key = &size.large_keys[i];
@@ -258,27 +260,27 @@ static void large_keys_print(struct progress *progress, const struct kw_migratio
 }
 
 /* Returns the total duration. After a large key, few bytes may be left, but each slot still takes time. */
-static uint64_t estimate_ms(const struct progress *progress, uint64_t done, uint64_t total) {
+static uint64_t estimate_ms(const struct progress *progress, uint64_t done_ms, uint64_t done, uint64_t total) {
     KW_ASSERT(done > 0);
-    uint64_t by_bytes = (uint64_t)((double)progress->done_ms * (double)total / (double)done);
+    uint64_t by_bytes = (uint64_t)((double)done_ms * (double)total / (double)done);
     if (progress->light_slots == 0) return by_bytes;
-    uint64_t by_slots =
-        progress->done_ms + progress->light_ms * (progress->slots - progress->done_slots) / progress->light_slots;
+    uint64_t by_slots = done_ms + progress->light_ms * (progress->slots - progress->done_slots) / progress->light_slots;
     return by_slots > by_bytes ? by_slots : by_bytes;
 }
 
 static void progress_print(const struct progress *progress, const char *text, bool terminal) {
     uint64_t total = progress->bytes + (uint64_t)progress->slots * SLOT_BYTES;
-    uint64_t done = progress->done_bytes + (uint64_t)progress->done_slots * SLOT_BYTES;
+    uint64_t copied = field(text, "copied"), done_bytes = progress->done_bytes + copied;
+    if (done_bytes > progress->bytes) done_bytes = progress->bytes; /* both are estimates */
+    uint64_t done = done_bytes + (uint64_t)progress->done_slots * SLOT_BYTES;
     struct kw_str out = {0};
     if (terminal) bar_print(done, total);
-    if (progress->bytes > 0)
-        kw_str_printf(&out, "%s of %s, ", KW_CLI_BYTES(progress->done_bytes), KW_CLI_BYTES(progress->bytes));
+    if (progress->bytes > 0) kw_str_printf(&out, "%s of %s, ", KW_CLI_BYTES(done_bytes), KW_CLI_BYTES(progress->bytes));
     kw_cli_migration_describe(&out, text);
     /* The first windows are no basis for an estimate, and one that is already overdue is not shown. */
     if (done > 0 && done * 100 >= total * ESTIMATE_PERCENT) {
-        uint64_t end_ms = progress->begun_ms + estimate_ms(progress, done, total);
-        uint64_t now_ms = kw_clock_ms();
+        uint64_t now_ms = kw_clock_ms(), done_ms = copied > 0 ? now_ms - progress->begun_ms : progress->done_ms;
+        uint64_t end_ms = progress->begun_ms + estimate_ms(progress, done_ms, done, total);
         if (end_ms > now_ms)
             kw_str_printf(&out, "; about %llus left", (unsigned long long)(end_ms - now_ms) / 1000 + 1);
     }

@@ -58,12 +58,18 @@ static void adapt_batch_size(struct kw_pace *pace, unsigned keys, uint64_t took_
 
 void kw_pace_record_batch(struct kw_pace *pace, const struct kw_pace_limits *limits, unsigned keys, uint64_t began_us,
                           uint64_t now_us) {
-    uint64_t percent = kw_pace_percent(pace, now_us), took_us = now_us - began_us;
+    kw_pace_record_work(pace, limits, &(struct kw_pace_work){keys, began_us, now_us - began_us}, now_us);
+}
+
+void kw_pace_record_work(struct kw_pace *pace, const struct kw_pace_limits *limits, const struct kw_pace_work *work,
+                         uint64_t now_us) {
+    uint64_t percent = kw_pace_percent(pace, now_us), began_us = work->began_us, took_us = work->took_us;
     uint64_t pause_us = took_us * 100 * 100 / (share_of(pace, limits, now_us) * percent) - took_us;
     if (pace->resume_us > began_us) pause_us += pace->resume_us - began_us;
-    pace->resume_us = now_us + (pause_us < PAUSE_MAX_US ? pause_us : PAUSE_MAX_US);
-    if (keys)
-        adapt_batch_size(pace, keys, took_us, (uint64_t)limits->max_block_ms * 1000 / BATCH_SHARE * percent / 100);
+    pace->resume_us = began_us + took_us + (pause_us < PAUSE_MAX_US ? pause_us : PAUSE_MAX_US);
+    if (work->keys)
+        adapt_batch_size(pace, work->keys, took_us,
+                         (uint64_t)limits->max_block_ms * 1000 / BATCH_SHARE * percent / 100);
 }
 
 unsigned kw_pace_wait_ms(const struct kw_pace *pace, uint64_t now_us) {

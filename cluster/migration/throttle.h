@@ -29,6 +29,12 @@ struct kw_pace_report {
     uint64_t waiting_percent;     /* share of time that active clients spent waiting for replies */
 };
 
+/* A batch whose duration the node has measured. */
+struct kw_pace_work {
+    unsigned keys;
+    uint64_t began_us, took_us;
+};
+
 /* A zeroed struct means full pace. */
 struct kw_pace {
     unsigned cut;          /* percent by which the pace was reduced */
@@ -52,5 +58,8 @@ unsigned kw_pace_keys(const struct kw_pace *pace);
 /* Records that a node was busy from `began_us` until now and sent `keys` keys (0 for other work). */
 void kw_pace_record_batch(struct kw_pace *pace, const struct kw_pace_limits *limits, unsigned keys, uint64_t began_us,
                           uint64_t now_us);
+/* Like kw_pace_record_batch(), but the time between the end of the work and now counts toward the pause. */
+void kw_pace_record_work(struct kw_pace *pace, const struct kw_pace_limits *limits, const struct kw_pace_work *work,
+                         uint64_t now_us);
 /* Returns the delay before the next batch. A remainder below one millisecond carries over to the next pause. */
 unsigned kw_pace_wait_ms(const struct kw_pace *pace, uint64_t now_us);

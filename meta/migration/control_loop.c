@@ -451,6 +451,8 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
         mig->alarm = NULL;
         mig->spare[0] = '\0';
         mig->keys = 0;
+        if (mig->op.step != KW_MIGRATION_OPEN && mig->op.step != KW_MIGRATION_CLAIM)
+            mig->copied_bytes.committed = mig->copied_bytes.pending = 0;
         if (mig->op.step != KW_MIGRATION_OPEN) mig->parts = (struct kw_migration_parts){-1, .ack = mig->parts.ack};
         if (mig->op.step == KW_MIGRATION_STAGING) mig->parts.slot = (int)kw_slot_set_next(&mig->op.window, 0);
         kw_str_clear(&mig->sending.unreleased);

@@ -2,6 +2,10 @@
  * STAGE, COPY, UNSTAGE and DISCARD, and LOCK and SEND for large keys. The source sends each part directly to the
  * target, and the leader passes only the acknowledgments. docs/decisions/0029-copy-in-parts.md describes the protocol,
  * and module/mover/slot_copies.c has the nodes' side.
+ *
+ * While there is more to read and no key is locked, the nodes work at the same time: the source reads a part, the
+ * target applies the previous one, and its replicas apply earlier ones. After any surprise, the nodes take turns for a
+ * step.
  */
 #include <string.h>
 
@@ -10,8 +14,10 @@
 #include "cluster/redis_reply.h"
 #include "meta/migration/internal.h"
 
-enum { STATUS, PART_ID, COST, CHANGE_COST, REPLY_FIELDS }; /* of send_part.lua */
-enum { REPLICA_WAIT_MS = 100 };
+enum { STATUS, PART_ID, COST, CHANGE_COST, COPIED_BYTES, SOURCE_US, REPLY_FIELDS }; /* of send_part.lua */
+enum { ACK, TARGET_US };                                                            /* of KW.PARTS APPLY */
+enum { REPLICA_WAIT_MS = 100, UNCONFIRMED_MAX = 8, MISSES_MAX = 8 };
+enum { OVERHEAD_US = 250 }; /* what a part costs a node outside the module: the script, the sockets and the AOF */
 
 bool kw_parts_are_supported(const struct kw_migration *mig) {
     return kw_migration_probe(mig, &mig->from)->info.has_module && kw_migration_probe(mig, &mig->to)->info.has_module &&
@@ -77,27 +83,38 @@ void kw_parts_discard(struct kw_migration *mig) {
 /* ---- one part */
 
 /*
- * The nodes take turns, so the slower one determines the size of a part and the pause after it. The time for changes
- * does not count, because a longer pause would only collect more of them.
+ * The slower node determines the size of a part and the pause after it. The nodes measure their own time, because a
+ * round trip includes the network and the clients' commands, and a pause is up to nine times as long as the work. The
+ * time for changes does not count, because a longer pause would only collect more of them.
  */
-static void record_work(struct kw_migration *mig) {
-    const struct kw_migration_parts *parts = &mig->parts;
-    uint64_t now_us = kw_clock_us(), target_us = now_us - mig->step_started_us - parts->source_us;
-    uint64_t took_us = target_us > parts->source_us ? target_us : parts->source_us;
-    mig->step_started_us = now_us - took_us * (parts->cost + 1ULL) / (1ULL + parts->cost + parts->change_cost);
-    kw_migration_record_work(mig, parts->cost / KW_MIGRATION_KEY_BYTES);
+static void record_work(struct kw_migration *mig, uint64_t target_us) {
+    const struct kw_migration_part *part = &mig->parts.applying;
+    uint64_t busy_us = target_us > part->source_us ? target_us : part->source_us;
+    uint64_t change_us = busy_us * part->change_cost / (1ULL + part->cost + part->change_cost);
+    struct kw_pace_work work = {part->cost / KW_MIGRATION_KEY_BYTES, mig->step_started_us + change_us,
+                                OVERHEAD_US + busy_us - change_us};
+    kw_pace_record_work(&mig->pace, &mig->options.settings->migration, &work, kw_clock_us());
 }
+
+static void send_apply(struct kw_migration *mig);
 
 /* A part can be repeated, so a busy node need not restart the window. */
 static bool on_applied(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_parts *parts = &mig->parts;
-    if (!kw_migration_check_reply(mig, reply) || reply->type != REDIS_REPLY_STRING) return mig->is_late;
-    record_work(mig);
-    kw_str_set(&parts->ack, reply->str, reply->len);
+    const redisReply *ack = kw_redis_at(reply, ACK);
+    if (!kw_migration_check_reply(mig, reply) || !kw_redis_is(ack, REDIS_REPLY_STRING)) return mig->is_late;
+    /* This command can overtake its part on the cluster bus. Asking again is much cheaper than taking turns. */
+    bool is_missing = strncmp(ack->str, parts->applying.id, strlen(parts->applying.id)) != 0;
+    if (is_missing && ++parts->misses < MISSES_MAX && parts->slot >= 0 && kw_migration_can_continue(mig, &mig->to)) {
+        send_apply(mig);
+        return true;
+    }
+    record_work(mig, (uint64_t)kw_redis_int(kw_redis_at(reply, TARGET_US), 0));
+    kw_str_set(&parts->ack, ack->str, ack->len);
     parts->has_ack = true;
-    if (!parts->sent_id[0] || strcmp(reply->str, parts->sent_id) != 0) return true;
+    if (!parts->applying.id[0] || strcmp(ack->str, parts->applying.id) != 0) return true;
     mig->stall = (struct kw_migration_stall){0};
-    if (parts->is_ready) parts->outcome = KW_COPY_READY;
+    if (parts->applying.is_ready) parts->outcome = KW_COPY_READY;
     return true;
 }
 
@@ -107,14 +124,22 @@ static const char *mode_of(const struct kw_migration *mig) {
     return mig->step.action == KW_MIGRATION_LOCK ? "lock" : "commit";
 }
 
-static void apply(struct kw_migration *mig) {
+static void send_apply(struct kw_migration *mig) {
+    const struct kw_migration_parts *parts = &mig->parts;
     struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts, 0);
-    kw_node_command_words(&call, "APPLY %s %d %s %s", mig->from.id, mig->parts.slot, mode_of(mig), mig->parts.sent_id);
-    mig->parts.source_us = kw_clock_us() - mig->step_started_us;
+    kw_node_command_words(&call, "APPLY %s %d %s %s", mig->from.id, parts->slot, mode_of(mig), parts->applying.id);
     kw_control_link_cork(mig->to.link, true);
     kw_migration_send_asking(mig, &call, on_applied);
-    wait_for_replicas(mig);
+    if (parts->unconfirmed == 0) wait_for_replicas(mig);
     kw_control_link_cork(mig->to.link, false);
+}
+
+static void apply(struct kw_migration *mig, const struct kw_migration_part *part) {
+    struct kw_migration_parts *parts = &mig->parts;
+    parts->applying = *part;
+    parts->misses = 0;
+    parts->unconfirmed = parts->reads_ahead ? (parts->unconfirmed + 1) % UNCONFIRMED_MAX : 0;
+    send_apply(mig);
 }
 
 /* The source has deleted the keys. If this is interrupted, ACCEPT does the same from the source's backup. */
@@ -123,7 +148,25 @@ static void install(struct kw_migration *mig, const redisReply *reply) {
     for (size_t i = REPLY_FIELDS; i < reply->elements; i++)
         kw_node_command_arg(&call, reply->element[i]->str, reply->element[i]->len);
     mig->keys += (reply->elements - REPLY_FIELDS) / 2;
+    mig->copied_bytes.committed += mig->copied_bytes.pending;
     kw_migration_send_asking(mig, &call, kw_migration_check_reply);
+}
+
+/* A part that is neither applied nor kept here is not lost, because the source names it again in the next step. */
+static void take_part(struct kw_migration *mig, redisReply *const *fields) {
+    struct kw_migration_part part = {
+        .is_ready = kw_redis_text_is(fields[STATUS], "ready"),
+        .cost = (unsigned)kw_redis_int(fields[COST], 0),
+        .change_cost = (unsigned)kw_redis_int(fields[CHANGE_COST], 0),
+        .source_us = (uint64_t)kw_redis_int(fields[SOURCE_US], 0),
+    };
+    snprintf(part.id, sizeof(part.id), "%s", kw_redis_string(fields[PART_ID]));
+    mig->copied_bytes.pending = (unsigned long long)kw_redis_int(fields[COPIED_BYTES], 0);
+    bool is_unlocked = mig->step.action == KW_MIGRATION_COPY && mig->progress.batch == KW_BATCH_NONE;
+    if (is_unlocked && !part.is_ready && part.cost > 0)
+        mig->parts.next = part;
+    else if (!mig->parts.reads_ahead)
+        apply(mig, &part);
 }
 
 static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
@@ -132,15 +175,12 @@ static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
     if (!kw_migration_check_reply(mig, reply) || kw_redis_len(reply) < REPLY_FIELDS)
         return mig->is_late && mig->step.action != KW_MIGRATION_LOCK;
     const redisReply *status = reply->element[STATUS];
-    parts->is_ready = kw_redis_text_is(status, "ready");
-    if (parts->is_ready || kw_redis_text_is(status, "more")) {
-        snprintf(parts->sent_id, sizeof(parts->sent_id), "%s", kw_redis_string(reply->element[PART_ID]));
-        parts->cost = (unsigned)kw_redis_int(reply->element[COST], 0);
-        parts->change_cost = (unsigned)kw_redis_int(reply->element[CHANGE_COST], 0);
-        apply(mig);
+    if (kw_redis_text_is(status, "ready") || kw_redis_text_is(status, "more")) {
+        take_part(mig, reply->element);
         return true;
     }
     if (kw_redis_text_is(status, "committed")) install(mig, reply);
+    mig->copied_bytes.pending = 0;
     parts->has_failed = kw_redis_text_is(status, "failed");
     if (parts->has_failed)
         kw_log(KW_LOG_WARNING,
@@ -161,14 +201,16 @@ void kw_parts_send(struct kw_migration *mig) {
     struct kw_migration_parts *parts = &mig->parts;
     KW_ASSERT(parts->slot >= 0);
     parts->outcome = KW_COPY_RUNNING;
-    parts->sent_id[0] = '\0';
-    parts->cost = parts->change_cost = 0;
+    const struct kw_migration_part next = parts->next, none = {0};
+    parts->next = none;
+    parts->reads_ahead = parts->has_ack && next.id[0];
     mig->sending.batch = (struct kw_slot_set){0};
     kw_slot_set_add(&mig->sending.batch, (unsigned)parts->slot);
     if (!parts->has_ack) {
-        apply(mig);
+        apply(mig, &none);
         return;
     }
+    if (parts->reads_ahead) apply(mig, &next);
     struct kw_node_command call = kw_migration_spare_script(mig, &mig->from, kw_lua_migration_send_part);
     kw_node_command_words(&call, "%s %s %d", mig->to.id, mode_of(mig), parts->slot);
     kw_node_command_arg(&call, kw_slot_tag((unsigned)parts->slot), KW_SLOT_TAG_LEN);
@@ -176,5 +218,6 @@ void kw_parts_send(struct kw_migration *mig) {
     kw_node_command_number(&call, kw_migration_max_bytes(mig));
     kw_node_command_number(&call, kw_migration_max_measured(mig) + 2LL * KW_PACE_KEYS_MAX); /* all that LOCK has seen */
     kw_node_command_number(&call, part_bytes(mig));
+    kw_node_command_number(&call, parts->reads_ahead);
     kw_migration_send_call(mig, &mig->from, &call, on_sent);
 }

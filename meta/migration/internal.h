@@ -70,19 +70,28 @@ struct kw_migration_sending {
     struct kw_str unreleased; /* owned; the keys of a failed batch whose notifications are still held back */
 };
 
+/* A part that the source has sent. */
+struct kw_migration_part {
+    char id[48];                /* empty: none */
+    bool is_ready;              /* it completes the copies */
+    unsigned cost, change_cost; /* in bytes, of the new elements and of the changes */
+    uint64_t source_us;
+};
+
 /* The copy of one slot's large keys (copy_in_parts.c). */
 struct kw_migration_parts {
     int slot;          /* -1: none */
     struct kw_str ack; /* owned; the target's latest reply, if `has_ack` */
     bool has_ack;
-    bool has_failed;   /* the window's remaining keys are sent whole */
-    bool lacks_memory; /* the copies were discarded because the target was full */
+    bool has_failed;               /* the window's remaining keys are sent whole */
+    bool lacks_memory;             /* the copies were discarded because the target was full */
+    struct kw_migration_part next; /* the next step applies it, while the source reads another */
+    unsigned unconfirmed;          /* parts since the last wait for the target's replicas */
     /* Of the step in progress. */
-    bool is_active, is_ready;
+    bool is_active, reads_ahead;
     enum kw_migration_copy outcome;
-    char sent_id[48];
-    unsigned cost, change_cost; /* in bytes, of the new elements and of the changes */
-    uint64_t source_us;
+    struct kw_migration_part applying;
+    unsigned misses; /* how often the target did not have that part yet */
 };
 
 /* Migrates the windows of one transfer at a time. */
@@ -109,6 +118,9 @@ struct kw_migration {
     struct kw_pace pace;
     struct kw_migration_sending sending;
     struct kw_migration_parts parts;
+    struct {
+        unsigned long long committed, pending;
+    } copied_bytes; /* of this window's large keys */
     struct kw_atomic_state atomic_state;
     char spare[KW_MIGRATION_SPARE_SIZE];     /* key name of this window's spare */
     struct kw_node_command repairs;          /* owned; the arguments of REPAIR */

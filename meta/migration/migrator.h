@@ -36,6 +36,8 @@ const char *kw_migration_alarm(const struct kw_migrator *migrator);
 bool kw_migration_is_failing(const struct kw_migrator *migrator);
 /* Returns the keys migrated in the open windows. The record counts those of earlier windows. */
 unsigned long long kw_migration_keys(const struct kw_migrator *migrator);
+/* Estimates how much of the current windows' large keys is copied, in bytes of memory. It drops if a copy restarts. */
+unsigned long long kw_migration_copied_bytes(const struct kw_migrator *migrator);
 
 enum { KW_MIGRATION_HOLD_SIZE = 2 * KW_TOPO_ADDR_SIZE + 256 };
 /* Returns NULL if the transfer may open a window. Otherwise, returns `out` with the reason and the fix. */

@@ -251,6 +251,15 @@ unsigned long long kw_migration_keys(const struct kw_migrator *migrator) {
     return keys;
 }
 
+unsigned long long kw_migration_copied_bytes(const struct kw_migrator *migrator) {
+    unsigned long long bytes = 0;
+    for (unsigned i = 0; migrator && i < SOURCES; i++) {
+        const struct kw_migration *mig = &migrator->sources[i];
+        if (mig->is_leader) bytes += mig->copied_bytes.committed + mig->copied_bytes.pending;
+    }
+    return bytes;
+}
+
 void kw_migration_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor) {
     struct kw_migration *mig = migrator ? migrator->sources : NULL;
     if (!mig || !mig->is_leader || mig->options.settings->affinity_ttl_s == 0) return;

@@ -157,6 +157,8 @@ static void add_detail(struct kw_api_call *call, const char *text, size_t len, b
         is_migration ? kw_migration_alarm(call->api->migration) : kw_failover_step_error(call->api->failover);
     unsigned long long keys = is_migration ? kw_migration_keys(call->api->migration) : 0;
     if (keys) kw_str_printf(&detail, "now=%llu ", keys);
+    unsigned long long copied = is_migration ? kw_migration_copied_bytes(call->api->migration) : 0;
+    if (copied) kw_str_printf(&detail, "copied=%llu ", copied);
     unsigned pace = is_migration ? kw_migration_pace(call->api->migration) : 100;
     if (pace < 100) kw_str_printf(&detail, "pace=%u ", pace);
     if (is_migration && kw_migration_is_failing(call->api->migration)) kw_str_append_text(&detail, "failing=1 ");

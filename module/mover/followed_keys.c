@@ -234,11 +234,10 @@ void kw_followed_tick(void) {
 }
 
 void kw_followed_add(kw_text name, kw_text copy, size_t target, long long bytes) {
-    static long long tags;
     if (find_key(name)) return;
     followed_key *key = rm.Alloc(sizeof *key);
-    *key =
-        (followed_key){keys, kw_string_new(name), kw_string_new(copy), target, ++tags, bytes, .epoch = kw_queued_epoch};
+    *key = (followed_key){keys,   kw_string_new(name), kw_string_new(copy),
+                          target, .bytes = bytes,      .epoch = kw_queued_epoch};
     keys = key;
     (void)kw_names_set(&index_by_name, name, (uintptr_t)key);
 }
@@ -286,7 +285,10 @@ static bool follow(followed_key *key, kw_part *part) {
     return succeeded;
 }
 
+/* Each attempt has its own tag, because the target may still report a failure of the previous one. */
 static void discard_copy(followed_key *key, kw_part *part) {
+    static long long tags;
+    key->tag = ++tags;
     kw_arena_clear(&key->value.arena);
     key->value = (kw_value){.name = kw_text_of(key->name)};
     key->complete_us = 0;
@@ -370,6 +372,7 @@ kw_follow_status kw_followed_read(kw_part *part, kw_text ack, kw_follow_mode mod
         if (stays) {
             status.is_ready &= is_ready(key, mode);
             status.unread_bytes += is_ready(key, mode) ? 0 : key->bytes;
+            status.copied_bytes += (long long)((double)key->bytes * kw_value_progress(&key->value));
             status.has_failed |= key->failures >= 2 * ATTEMPTS;
             status.waiting_bytes += must_wait(key, mode) ? key->bytes : 0;
             link = &key->next;

@@ -25,6 +25,7 @@ typedef struct {
     bool has_failed;         /* a key cannot be copied even while it is locked */
     long long waiting_bytes; /* of the keys that can be copied only under a lock, or only in another mode */
     long long unread_bytes;  /* of the other keys that are not ready */
+    long long copied_bytes;  /* an estimate for all keys, in bytes of their memory usage */
     long long change_cost;   /* in bytes, like a part's budget */
 } kw_follow_status;
 
@@ -44,7 +45,7 @@ void kw_followed_add(kw_text name, kw_text copy, size_t target, long long bytes)
 bool kw_followed_has_key(kw_text name);
 /* Returns the name of each key, followed by that of its copy. */
 kw_list kw_followed_list(kw_arena *arena);
-/* Adds the changes and the next elements to a new round of the transfer. `ack` is that of the previous round. */
+/* Adds the changes and the next elements to a new round of the transfer. `ack` is the latest acknowledgment. */
 kw_follow_status kw_followed_read(kw_part *part, kw_text ack, kw_follow_mode mode);
 /* Call it with every command that leaves the filter during a session. */
 void kw_followed_note_command(rm_command *command);

@@ -2,13 +2,13 @@
  * On the source (lua/scripts/migration/send_part.lua):
  *
  *   KW.PARTS START target slot large-bytes [name copy ...]   Without keys, it ends the session.
- *   KW.PARTS SEND target slot mode ack bytes                 Returns a status, an ID and two costs.
+ *   KW.PARTS SEND target slot mode ack bytes reads-ahead     Returns what the script returns.
  *   KW.PARTS DIVIDES name                                    Returns 1 if the key can be copied in parts.
  *   KW.PARTS KEYS                                            Returns the names of the keys and of their copies.
  *
  * On the target, where the hash keyway:{TAG}copies has a field for each copy:
  *
- *   KW.PARTS APPLY source slot mode id                       Returns the acknowledgment.
+ *   KW.PARTS APPLY source slot mode id                       Returns the acknowledgment, and its microseconds.
  *   KW.PARTS DISCARD source slot [slot ...]                  Deletes the copies.
  */
 #include "module/mover/slot_copies.h"
@@ -17,8 +17,9 @@
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"
 #include "module/server/arguments.h"
+#include "module/server/clock.h"
 
-enum { VERB = 1, PEER, SLOT, MODE, ACK, BYTES }; /* the positions of the arguments */
+enum { VERB = 1, PEER, SLOT, MODE, ACK, BYTES, READS_AHEAD }; /* the positions of the arguments */
 
 static struct {
     kw_follower follower;
@@ -26,6 +27,7 @@ static struct {
     int slot;
     const char *status; /* of the current round */
     kw_follow_mode mode;
+    long long copied_bytes;
 } sending;
 
 static struct {
@@ -44,6 +46,7 @@ static int start(rm_context *context, kw_list args, int slot) {
         return rm.ReplyWithError(context, "ERR cannot follow the keys");
     memcpy(sending.target, args.items[PEER].bytes, sizeof sending.target);
     sending.slot = slot;
+    sending.copied_bytes = 0;
     for (size_t i = FIRST_KEY; i + 1 < args.count; i += 2) kw_followed_add(args.items[i], args.items[i + 1], 0, 0);
     return rm.ReplyWithSimpleString(context, "OK");
 }
@@ -63,12 +66,14 @@ static kw_follow_status send_round(kw_part *part, kw_text ack, kw_text mode) {
                      : !status.is_ready                         ? "more"
                      : is_unchanged                             ? "unchanged"
                                                                 : "ready";
+    sending.copied_bytes = status.copied_bytes;
     kw_transfer_send();
     return status;
 }
 
 static int send(rm_context *context, kw_arena *arena, kw_list args, int slot) {
-    kw_text name = args.items[MODE];
+    uint64_t began_us = kw_server_clock_us();
+    kw_text name = args.items[MODE], ack = args.items[ACK];
     long long bytes = 0, change_cost = 0;
     (void)kw_text_to_integer(args.items[BYTES], &bytes);
     kw_part part = kw_transfer_part(arena, bytes);
@@ -76,19 +81,24 @@ static int send(rm_context *context, kw_arena *arena, kw_list args, int slot) {
     mode.is_locked = !mode.is_foreign && !kw_text_is(name, "follow");
     bool is_current = kw_followed_by == &sending.follower && sending.slot == slot &&
                       kw_text_equals(args.items[PEER], (kw_text){sending.target, sizeof sending.target});
-    kw_round round = is_current ? kw_transfer_advance(args.items[ACK]) : KW_ROUND_LOST;
+    bool may_read_ahead = !mode.is_locked && kw_text_is(args.items[READS_AHEAD], "1");
+    kw_round round = KW_ROUND_LOST;
+    if (is_current) round = may_read_ahead && kw_transfer_read_ahead(ack) ? KW_ROUND_NEW : kw_transfer_advance(ack);
+    kw_text id = round == KW_ROUND_PENDING ? kw_transfer_next_id(ack) : kw_transfer_id();
     if (round == KW_ROUND_NEW) {
         sending.mode = mode;
-        change_cost = send_round(&part, args.items[ACK], name).change_cost;
+        change_cost = send_round(&part, ack, name).change_cost;
     } else if (round == KW_ROUND_LOST) {
         sending.status = "lost";
     } else if (strcmp(sending.status, "ready") != 0 || mode.is_locked != sending.mode.is_locked ||
-               mode.is_foreign != sending.mode.is_foreign) {
+               mode.is_foreign != sending.mode.is_foreign || !kw_text_equals(id, kw_transfer_id())) {
         sending.status = "more";
     }
-    reply_with_strings(context, KW_LIST({sending.status, strlen(sending.status)}, kw_transfer_id()), 2);
+    reply_with_strings(context, KW_LIST({sending.status, strlen(sending.status)}, id), 4);
     rm.ReplyWithLongLong(context, bytes - part.budget);
-    return rm.ReplyWithLongLong(context, change_cost);
+    rm.ReplyWithLongLong(context, change_cost);
+    rm.ReplyWithLongLong(context, is_current ? sending.copied_bytes : 0);
+    return rm.ReplyWithLongLong(context, (long long)(kw_server_clock_us() - began_us));
 }
 
 /* ---- On the target */
@@ -147,12 +157,15 @@ static int run(rm_context *context, kw_arena *arena, kw_list args) {
         return rm.ReplyWithSimpleString(context, "OK");
     }
     if (kw_text_is(verb, "start")) return start(context, args, (int)slot);
-    if (kw_text_is(verb, "send") && args.count == BYTES + 1) return send(context, arena, args, (int)slot);
+    if (kw_text_is(verb, "send") && args.count == READS_AHEAD + 1) return send(context, arena, args, (int)slot);
     if (!kw_text_is(verb, "apply") || args.count != ACK + 1) return rm.ReplyWithError(context, "ERR syntax error");
     applying.slot = (int)slot;
     applying.is_foreign = kw_text_is(args.items[MODE], "foreign");
     if (kw_transfer_is_first(args.items[PEER], args.items[ACK])) discard(context, arena, (int)slot);
-    return kw_transfer_apply(context, args.items[PEER], args.items[ACK], apply_entry);
+    uint64_t began_us = kw_server_clock_us();
+    rm.ReplyWithArray(context, 2);
+    (void)kw_transfer_apply(context, args.items[PEER], args.items[ACK], apply_entry);
+    return rm.ReplyWithLongLong(context, (long long)(kw_server_clock_us() - began_us));
 }
 
 int kw_parts_command(rm_context *context, rm_string **argv, int argc) {

@@ -1,4 +1,7 @@
-/* A message consists of bulk strings: the round's ID, that of the target's previous round, and the entries. */
+/*
+ * A message consists of bulk strings: the round's ID, that of the target's previous round, "ahead" if that one was not
+ * acknowledged yet, and the entries.
+ */
 #include "module/mover/transfer.h"
 
 #include "module/lease/fence.h"
@@ -20,13 +23,19 @@ typedef struct {
 typedef struct {
     kw_text node;
     rm_string *message, *ack; /* owned, or NULL */
+    rm_string *earlier;       /* the same; the message before one that was read ahead */
 } source_state;
+
+typedef struct {
+    kw_text id, previous, ahead, entries;
+} round_message;
 
 static struct {
     kw_arena arena, round_arena;
     target_state *targets;
     size_t count;
     char id[ID_LENGTH + 1], previous[ID_LENGTH + 1];
+    rm_string *earlier; /* owned; the previous round's message if this one was read ahead, or NULL */
     uint64_t sent_us,
         resend_us; /* the delay doubles, because the bus buffers whatever a stalled target does not read */
 } outgoing;
@@ -68,8 +77,43 @@ int kw_transfer_command(rm_context *context, rm_string **argv, int argc, kw_tran
     return result;
 }
 
+static bool look_up_score(rm_key *key, kw_text name, double *score) {
+    rm_string *member = kw_string_new(name);
+    bool is_found = rm.ZsetScore(key, member, score) == RM_OK;
+    rm.FreeString(NULL, member);
+    return is_found;
+}
+
+/* An iterator is much cheaper than lookups, but it can start only where the score changes. */
+static bool walk_scores(rm_key *key, kw_list members, double *scores) {
+    size_t at = 0;
+    for (; at < members.count; at++) {
+        if (!look_up_score(key, members.items[at], &scores[at])) return false;
+        if (scores[at] < scores[0]) break;
+    }
+    if (at == members.count) return true;
+    bool agrees = rm.ZsetLastInScoreRange(key, -__builtin_inf(), scores[at], 0, 0) == RM_OK;
+    for (; agrees && at < members.count; at++) {
+        rm_string *member = rm.ZsetRangeCurrentElement(key, &scores[at]);
+        if (!member) return false;
+        agrees = kw_text_equals(kw_text_of(member), members.items[at]);
+        rm.FreeString(NULL, member);
+        (void)rm.ZsetRangePrev(key);
+    }
+    return agrees;
+}
+
+static bool read_scores(kw_text name, kw_list members, double *scores) {
+    rm_string *key_name = kw_string_new(name);
+    rm_key *key = rm.OpenKey(calling, key_name, RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS);
+    bool succeeded = key && walk_scores(key, members, scores);
+    if (key) rm.CloseKey(key);
+    rm.FreeString(NULL, key_name);
+    return succeeded;
+}
+
 kw_part kw_transfer_part(kw_arena *arena, long long budget) {
-    return (kw_part){call, 0, arena, rm.Milliseconds(), budget, .steps.arena = arena};
+    return (kw_part){call, 0, arena, rm.Milliseconds(), budget, .steps.arena = arena, .read_scores = read_scores};
 }
 
 /* ---- On a target */
@@ -83,23 +127,40 @@ static kw_text contents(const rm_string *string) {
     return string ? kw_text_of(string) : KW_TEXT("");
 }
 
+/* The ID is empty if the message is invalid. */
+static round_message parse_message(kw_text text) {
+    round_message round = {.entries = text};
+    bool is_valid = kw_text_read_bulk(&round.entries, &round.id) &&
+                    kw_text_read_bulk(&round.entries, &round.previous) &&
+                    kw_text_read_bulk(&round.entries, &round.ahead);
+    return is_valid ? round : (round_message){0};
+}
+
 static void on_message(rm_context *context KW_UNUSED, const char *sender, uint8_t type KW_UNUSED,
                        const unsigned char *payload, uint32_t length) {
     source_state *source = kw_table_put(&sources, &sources_arena, (kw_text){sender, RM_NODE_ID_LENGTH}, sizeof *source);
-    replace(&source->message, (kw_text){(const char *)payload, length});
+    kw_text message = {(const char *)payload, length};
+    replace(&source->earlier, KW_TEXT(""));
+    if (parse_message(message).ahead.length) {
+        source->earlier = source->message;
+        source->message = NULL;
+    }
+    replace(&source->message, message);
 }
 
-/* Returns true if the round is waiting to be applied. */
-static bool open_round(const source_state *source, kw_text id, kw_text *previous, kw_text *entries) {
-    kw_text arrived;
-    *entries = contents(source ? source->message : NULL);
-    return source && kw_text_read_bulk(entries, &arrived) && kw_text_read_bulk(entries, previous) &&
-           id.length == ID_LENGTH && kw_text_equals(arrived, id) && !kw_text_equals(id_in(contents(source->ack)), id);
+/* Returns true if the round is waiting to be applied. One that was read ahead also waits for its turn. */
+static bool open_round(const source_state *source, kw_text id, round_message *round) {
+    if (!source || id.length != ID_LENGTH) return false;
+    kw_text applied = id_in(contents(source->ack));
+    *round = parse_message(contents(source->message));
+    if (!kw_text_equals(round->id, id)) *round = parse_message(contents(source->earlier));
+    if (round->ahead.length && !kw_text_equals(round->previous, applied)) return false;
+    return kw_text_equals(round->id, id) && !kw_text_equals(applied, id);
 }
 
 bool kw_transfer_is_first(kw_text source, kw_text id) {
-    kw_text previous, entries;
-    return open_round(kw_table_get(&sources, source), id, &previous, &entries) && previous.length == 0;
+    round_message round;
+    return open_round(kw_table_get(&sources, source), id, &round) && round.previous.length == 0;
 }
 
 /* Returns the error of a whole value, or else adds the tags that have failed to `ack`. */
@@ -125,14 +186,18 @@ static kw_text apply_entries(rm_context *context, kw_text entries, kw_apply_fn *
 int kw_transfer_apply(rm_context *context, kw_text node, kw_text id, kw_apply_fn *apply) {
     kw_arena arena = {0};
     kw_buffer ack = {.arena = &arena};
-    kw_text previous, entries, error = KW_TEXT("");
+    round_message round;
+    kw_text error = KW_TEXT("");
     source_state *source = kw_table_get(&sources, node);
-    if (open_round(source, id, &previous, &entries)) {
-        bool is_next = previous.length == 0 || kw_text_equals(previous, id_in(contents(source->ack)));
+    if (open_round(source, id, &round)) {
+        bool is_next = round.previous.length == 0 || kw_text_equals(round.previous, id_in(contents(source->ack)));
         kw_buffer_text(&ack, id);
-        if (is_next) error = apply_entries(context, entries, apply, &ack);
+        /* The source may never see the previous acknowledgment, and would then commit a copy that lacks a part. */
+        if (round.ahead.length) kw_buffer_text(&ack, kw_text_from(contents(source->ack), round.previous.length));
+        if (is_next) error = apply_entries(context, round.entries, apply, &ack);
         replace(&source->ack, is_next && !error.length ? kw_buffer_contents(&ack) : KW_TEXT(""));
-        replace(&source->message, KW_TEXT(""));
+        replace(&source->earlier, KW_TEXT(""));
+        if (kw_text_equals(parse_message(contents(source->message)).id, id)) replace(&source->message, KW_TEXT(""));
     }
     kw_text reply = contents(source ? source->ack : NULL);
     int result = error.length ? rm.ReplyWithError(context, error.bytes)
@@ -146,6 +211,7 @@ void kw_transfer_forget(kw_text node) {
         source_state *source = (source_state *)(void *)sources.cells[i];
         if (!source || (node.length && !kw_text_equals(source->node, node))) continue;
         replace(&source->message, KW_TEXT(""));
+        replace(&source->earlier, KW_TEXT(""));
         replace(&source->ack, KW_TEXT(""));
     }
 }
@@ -159,6 +225,7 @@ void kw_transfer_init(rm_context *context) {
 void kw_transfer_start(kw_list ids) {
     kw_arena_clear(&outgoing.arena);
     kw_arena_clear(&outgoing.round_arena);
+    replace(&outgoing.earlier, KW_TEXT(""));
     memset(&outgoing, 0, sizeof outgoing);
     if (ids.count) outgoing.targets = kw_arena_alloc(&outgoing.arena, ids.count * sizeof *outgoing.targets);
     for (size_t i = 0; i < ids.count; i++)
@@ -193,7 +260,8 @@ void kw_transfer_send(void) {
     }
 }
 
-static void begin_round(void) {
+static void begin_round(bool is_ahead) {
+    replace(&outgoing.earlier, is_ahead ? kw_buffer_contents(&outgoing.targets[0].message) : KW_TEXT(""));
     memcpy(outgoing.previous, outgoing.id, sizeof outgoing.id);
     rm.GetRandomBytes((unsigned char *)outgoing.id, ID_LENGTH);
     for (size_t i = 0; i < ID_LENGTH; i++) outgoing.id[i] = (char)('a' + (outgoing.id[i] & 15));
@@ -204,18 +272,41 @@ static void begin_round(void) {
         target->message = (kw_buffer){.arena = &outgoing.round_arena};
         kw_buffer_bulk(&target->message, kw_transfer_id());
         kw_buffer_bulk(&target->message, text_of(target->previous));
+        kw_buffer_bulk(&target->message, is_ahead ? KW_TEXT("ahead") : KW_TEXT(""));
         target->header_length = target->message.length;
     }
 }
 
+static bool lacks_one_round(kw_text ack) {
+    return outgoing.previous[0] && kw_text_equals(id_in(ack), text_of(outgoing.previous));
+}
+
+static bool lacks_two_rounds(kw_text ack) {
+    return outgoing.earlier && kw_text_equals(id_in(ack), parse_message(contents(outgoing.earlier)).previous);
+}
+
+bool kw_transfer_read_ahead(kw_text ack) {
+    if (outgoing.count != 1 || !lacks_one_round(ack)) return false;
+    begin_round(true);
+    return true;
+}
+
+kw_text kw_transfer_next_id(kw_text ack) {
+    return text_of(lacks_two_rounds(ack) ? outgoing.previous : outgoing.id);
+}
+
 kw_round kw_transfer_advance(kw_text ack) {
     if (!outgoing.id[0] || kw_text_equals(id_in(ack), kw_transfer_id())) {
-        begin_round();
+        begin_round(false);
         return KW_ROUND_NEW;
     }
-    if (outgoing.previous[0] && !kw_text_equals(id_in(ack), text_of(outgoing.previous))) return KW_ROUND_LOST;
+    if (outgoing.previous[0] && !lacks_one_round(ack) && !lacks_two_rounds(ack)) return KW_ROUND_LOST;
     if (kw_server_clock_us() - outgoing.sent_us >= outgoing.resend_us) {
         outgoing.resend_us *= 2;
+        kw_text earlier = contents(outgoing.earlier);
+        if (lacks_two_rounds(ack))
+            rm.SendClusterMessage(kw_context, outgoing.targets[0].node.bytes, MESSAGE_PART, earlier.bytes,
+                                  (uint32_t)earlier.length);
         kw_transfer_send();
     }
     return KW_ROUND_PENDING;

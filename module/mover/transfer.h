@@ -1,7 +1,7 @@
 /*
  * Carries parts (module/parts/parts.h) from one primary to others, over the cluster bus, so that no node waits for
- * another. A source sends one round at a time. A target applies its part only when the metadata leader names the
- * round's random ID, and the leader takes the acknowledgment back. All of this is in memory.
+ * another. A source sends one round at a time, or two if it reads ahead. A target applies its part only when the
+ * metadata leader names the round's random ID, and the leader takes the acknowledgment back. All of this is in memory.
  *
  * An acknowledgment is the ID of the last round that was applied, and the tags of the entries that failed, each after a
  * space.
@@ -37,6 +37,13 @@ kw_part kw_transfer_part(kw_arena *arena, long long budget);
 void kw_transfer_start(kw_list ids);
 /* Begins a round if the current one is acknowledged. Otherwise, sends that again from time to time. */
 kw_round kw_transfer_advance(kw_text ack);
+/*
+ * Begins a round while the current one is being applied, if `ack` is that of the one before and there is only one
+ * target. Otherwise, returns false.
+ */
+bool kw_transfer_read_ahead(kw_text ack);
+/* Returns the ID of the round that a target with this acknowledgment has to apply next. */
+kw_text kw_transfer_next_id(kw_text ack);
 void kw_transfer_add(size_t target, const kw_transfer_entry *entry);
 /* Sends the round. A target without entries gets nothing, unless it is the only one, and is another node. */
 void kw_transfer_send(void);

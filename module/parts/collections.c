@@ -1,8 +1,9 @@
 /*
- * Sets, hashes and sorted sets. A copy has every element that has been read or has changed, with its current value. It
+ * Sets, hashes and sorted sets. A copy has every element that the cursor has passed, with its current value. It
  * can have others, which a command has removed without naming them. The check of its length reveals those.
  */
 #include <inttypes.h>
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -119,13 +120,58 @@ static double score_of(kw_part *part, kw_text text) {
     return strtod(kw_arena_copy(part->arena, text).bytes, NULL);
 }
 
+/*
+ * Returns a text that parses to exactly this score, several times faster than printf(). From 2^-8 up, a double's
+ * fraction fits in 60 bits. Cutting it off after 18 significant digits errs by less than half the gap between doubles.
+ */
+static kw_text format_score(kw_part *part, double score) {
+    enum { SIZE = 48, POINT_AT = 24, FRACTION_BITS = 60, DIGITS = 18 };
+    char *text = kw_arena_alloc(part->arena, SIZE), *end = text + POINT_AT;
+    double magnitude = fabs(score);
+    if ((magnitude > 0 && magnitude < 0x1p-8) || magnitude >= 0x1p63)
+        return (kw_text){text, (size_t)snprintf(text, SIZE, "%.17g", score)};
+    long long whole = (long long)magnitude;
+    uint64_t fraction = (uint64_t)((magnitude - (double)whole) * 0x1p60);
+    char *start = kw_format_integer(end, whole);
+    long digits = whole ? end - start : 0;
+    if (signbit(score)) *--start = '-';
+    if (fraction) *end++ = '.';
+    while (fraction && digits < DIGITS) {
+        uint64_t digit = fraction * 10 >> FRACTION_BITS;
+        fraction = fraction * 10 - (digit << FRACTION_BITS);
+        *end++ = (char)('0' + digit);
+        if (digits || digit) digits++;
+    }
+    return (kw_text){start, (size_t)(end - start)};
+}
+
+/* Returns the members at the cursor, each followed by its score. */
+static kw_list read_pairs(kw_part *part, const kw_value *value) {
+    uint64_t first = value->cursor.position, count = kw_value_chunk(value);
+    if (part->read_scores) {
+        kw_list query = LIST(TEXT("ZREVRANGE"), value->name, kw_part_number(part, (long long)first),
+                             kw_part_number(part, (long long)(first + count - 1)));
+        kw_list members = kw_reply_strings(part->arena, kw_part_call(part, query));
+        double *scores = kw_arena_alloc(part->arena, members.count * sizeof *scores);
+        if (part->read_scores(value->name, members, scores)) {
+            kw_text *pairs = kw_arena_alloc(part->arena, 2 * members.count * sizeof *pairs);
+            for (size_t i = 0; i < members.count; i++) {
+                pairs[2 * i] = members.items[i];
+                pairs[2 * i + 1] = format_score(part, scores[i]);
+            }
+            return (kw_list){pairs, 2 * members.count};
+        }
+    }
+    return kw_reply_strings(part->arena, read_ranks(part, value, true, first, count));
+}
+
 static bool read_zset(kw_part *part, kw_value *value) {
     if (value->has_ended) return true;
-    kw_text reply = read_ranks(part, value, true, value->cursor.position, kw_value_chunk(value));
-    kw_list pairs = kw_reply_strings(part->arena, reply);
-    kw_part_charge(part, value, pairs.count / 2, reply.length);
-    if (pairs.count < 2) return true;
+    kw_list pairs = read_pairs(part, value);
+    size_t before = part->steps.length;
     write_scores(part, value, pairs);
+    kw_part_charge(part, value, pairs.count / 2, part->steps.length - before);
+    if (pairs.count < 2) return true;
     value->last_member.arena = &value->arena;
     value->last_member.length = 0;
     kw_buffer_text(&value->last_member, pairs.items[pairs.count - 2]);
@@ -169,6 +215,21 @@ static void trim_end(kw_part *part, const kw_value *value, const kw_table *named
     kw_part_add(part, LIST(TEXT("UNLINK")));
 }
 
+/* A member that is still to be read is left out. Otherwise, every later insertion would have to search past it. */
+static void write_changed_scores(kw_part *part, kw_value *value, kw_list pairs) {
+    kw_buffer passed = {.arena = part->arena}, unread = {.arena = part->arena};
+    for (size_t i = 0; i + 1 < pairs.count; i += 2) {
+        if (!value->has_ended && score_of(part, pairs.items[i + 1]) < value->last_score) {
+            kw_buffer_push(&unread, pairs.items[i]);
+        } else {
+            kw_buffer_push(&passed, pairs.items[i]);
+            kw_buffer_push(&passed, pairs.items[i + 1]);
+        }
+    }
+    write_scores(part, value, kw_buffer_list(&passed));
+    kw_part_add_all(part, TEXT("ZREM"), kw_buffer_list(&unread));
+}
+
 static bool follow_zset(kw_part *part, kw_value *value, const kw_changes *changes) {
     kw_table named = {0};
     kw_list names = named_elements(part, changes, &named);
@@ -176,7 +237,7 @@ static bool follow_zset(kw_part *part, kw_value *value, const kw_changes *change
         trim_end(part, value, &named, false);
         trim_end(part, value, &named, true);
     }
-    reread(part, value, names, TEXT("ZMSCORE"), TEXT("ZREM"), write_scores);
+    reread(part, value, names, TEXT("ZMSCORE"), TEXT("ZREM"), write_changed_scores);
     if (!value->has_ended) find_position(part, value);
     return true;
 }

@@ -20,6 +20,8 @@ typedef struct {
     long long budget; /* the bytes that may still be read. Changes are free, so that the copy catches up. */
     kw_buffer steps;
     kw_text error; /* the first error reply, after which the copy must start over */
+    /* Optional. Reads the scores of the members that ZREVRANGE has returned, in binary. Returns false on failure. */
+    bool (*read_scores)(kw_text key, kw_list members, double *scores);
 } kw_part;
 
 typedef struct {
@@ -45,7 +47,8 @@ typedef struct {
     kw_arena arena;
     bool has_ended;
     long long length, free_elements; /* at the last read, and added since */
-    kw_buffer last_member;           /* of a sorted set or a list: the one before the cursor */
+    uint64_t read_elements;
+    kw_buffer last_member; /* of a sorted set or a list: the one before the cursor */
     double last_score;
     long long appended;    /* to the unread end of a list, since the last kw_value_follow() */
     long long search_debt; /* in bytes: searches of a list add to it, and reads pay it off */
@@ -93,6 +96,8 @@ long long kw_value_size(kw_part *part, kw_text name, long long limit);
 const kw_value_type *kw_value_type_of(kw_part *part, kw_text name);
 /* Adds steps until the value is complete or the budget is spent. They do not include its expiry time. */
 void kw_value_read(kw_part *part, kw_value *value);
+/* Estimates the share of the value that has been read, from 0 to 1. */
+double kw_value_progress(const kw_value *value);
 /* Returns true if kw_value_follow() works only after kw_value_record() has seen every event. That is so for a list. */
 bool kw_value_needs_records(const kw_value *value);
 /* Adds the steps for one event, without using `call`. Returns false if the copy must start over. */

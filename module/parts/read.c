@@ -21,6 +21,7 @@ void kw_part_add_all(kw_part *part, kw_text command, kw_list arguments) {
 }
 
 void kw_part_charge(kw_part *part, kw_value *value, size_t count, size_t bytes) {
+    value->read_elements += count;
     if (count == 0) count = 1;
     size_t cost = bytes + KW_ELEMENT_COST * count, fitting = count * KW_CHUNK_BYTES / cost + 1;
     if (value->free_elements <= 0) part->budget -= (long long)cost;
@@ -76,6 +77,14 @@ void kw_value_read(kw_part *part, kw_value *value) {
     /* HLEN counts the fields that have expired until the node deletes them. Other removals name their fields. */
     if (type != &kw_hash_type)
         kw_part_add(part, LIST(TEXT("expect"), {type->name, strlen(type->name)}, kw_part_number(part, value->length)));
+}
+
+double kw_value_progress(const kw_value *value) {
+    if (!value->type) return 0;
+    bool has_position = !value->type->is_scanned && value->type != &kw_stream_type;
+    uint64_t done = has_position ? value->cursor.position : value->read_elements;
+    if (value->has_ended || done >= (uint64_t)value->length) return 1;
+    return (double)done / (double)value->length;
 }
 
 static bool can_follow(const kw_value_type *type, kw_text event) {

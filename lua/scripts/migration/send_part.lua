@@ -3,7 +3,8 @@
 -- The mode is "follow" while clients use the keys, or "foreign" if the target does not import the slot yet. It is "lock" to
 -- lock them, "finish" while they are locked, and "commit" to delete them if the acknowledged part has made their copies equal.
 --
--- Returns a status, the ID of the part, and the costs of its new elements and of its changes in bytes. The status is:
+-- Returns a status, the ID of the part, the costs of its new elements and of its changes in bytes, the bytes that are copied
+-- so far, and the microseconds that the part took. The status is:
 --
 --   more        Call the script again.
 --   ready       Continue with the next mode if the target acknowledges exactly this ID.
@@ -16,6 +17,7 @@
 
 local backup, target, mode, slot, tag, ack = unpack(ARGV, 2, 7)
 local large_bytes, max_inspected, part_bytes = tonumber(ARGV[8]), ARGV[9], ARGV[10]
+local reads_ahead = ARGV[11] -- 1 while the target applies the part after `ack`
 local KEYS_MAX = 64
 local prefix = 'keyway:{' .. tag .. '}'
 local lock_hash = prefix .. 'batch'
@@ -44,7 +46,7 @@ local function lock_keys(names)
 end
 
 local function commit()
-  local names, reply = redis.call('KW.PARTS', 'KEYS'), { 'committed', '', 0, 0 }
+  local names, reply = redis.call('KW.PARTS', 'KEYS'), { 'committed', '', 0, 0, 0, 0 }
   for i = 1, #names, 2 do
     if redis.pcall('HGET', backup, names[i]) == '?' and redis.pcall('EXISTS', names[i]) == 1 then
       local value = string.format('%.0f ', redis.call('PEXPIRETIME', names[i])) .. names[i + 1]
@@ -56,10 +58,10 @@ local function commit()
   return reply
 end
 
-local reply = redis.call('KW.PARTS', 'SEND', target, slot, mode, ack, part_bytes)
+local reply = redis.call('KW.PARTS', 'SEND', target, slot, mode, ack, part_bytes, reads_ahead)
 if reply[1] == 'lost' and (mode == 'follow' or mode == 'foreign') then
   redis.call('KW.PARTS', 'START', target, slot, ARGV[8], unpack(find_large_keys()))
-  reply = redis.call('KW.PARTS', 'SEND', target, slot, mode, '', part_bytes)
+  reply = redis.call('KW.PARTS', 'SEND', target, slot, mode, '', part_bytes, 0)
 end
 if reply[1] == 'more' or reply[1] == 'ready' then
   if mode == 'lock' then

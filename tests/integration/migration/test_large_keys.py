@@ -1,5 +1,7 @@
 """Large keys migrate in parts while clients write to them. A plain server gets the same commands, and must agree."""
 
+import random
+import re
 import threading
 import time
 
@@ -241,6 +243,47 @@ class Following(Base):
         self.start()
         self.finish()
         self.assertGreater(self.parts(), 5)
+
+    def test_scores_keep_every_bit(self):
+        key, rng = self.create(large_keys.SortedSet, size=1000), random.Random(1)
+        scores = [rng.random() * 2.0 ** rng.randint(-12, 66) for _ in range(10000)] + [0.0, 5e-324, 1.7e308, float("inf")]
+        scores += [2.0**power * factor for power in range(-12, 66) for factor in (1 - 2**-53, 1, 1 + 2**-52)]
+        self.both(*(("ZADD", key, repr(score), "+%d" % i, repr(-score), "-%d" % i) for i, score in enumerate(scores)))
+        self.start()
+        self.finish(lambda: None)
+
+    def test_progress_grows_while_a_key_is_copied(self):
+        key, seen = self.create(large_keys.SortedSet), []
+        size = self.source("MEMORY", "USAGE", key, "SAMPLES", 0)
+        self.start_slowly()
+        while ops := self.service.keyway("OPS"):
+            seen += map(int, re.findall(r"copied=(\d+)", str(ops)))
+            time.sleep(0.01)
+        self.assertEqual(seen, sorted(seen))
+        self.assertGreater(len(set(seen)), 10)
+        self.assertAlmostEqual(seen[-1] / size, 1, delta=0.2)
+
+    def test_two_parts_in_flight_are_lost(self):
+        module_message = 9
+        self.create(large_keys.Hash, large_keys.List)
+        self.start_slowly()
+        for _ in range(3):
+            self.target("DEBUG", "DROP-CLUSTER-PACKET-FILTER", module_message)
+            self.wait_parts(4)
+            self.target("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1)
+            self.wait_parts(20)
+        self.finish()
+        self.assertEqual(self.restarts(), 0)
+
+    def test_two_parts_in_flight_fail_one_attempt(self):
+        self.create(large_keys.Set)
+        self.start_slowly()
+        wait_until(lambda: self.target("KEYS", "*}copy:*"), 30, "the copy")
+        with self.target.client() as direct:
+            direct.ok("ASKING")
+            direct.ok("SET", *self.target("KEYS", "*}copy:*"), "another type")
+        self.finish()
+        self.assertEqual(self.restarts(), 1)
 
     def test_clients_do_not_see_the_copy(self):
         key = self.create(large_keys.SortedSet)

@@ -87,12 +87,20 @@ static void test_pause_is_capped_after_frozen_node(void **state KW_UNUSED) {
     assert_int_equal(kw_pace_wait_ms(&pace, 600ULL * SECOND_US), 1000);
 }
 
+static void test_round_trip_counts_toward_the_pause(void **state KW_UNUSED) {
+    struct kw_pace pace = {0};
+    kw_pace_begin(&pace, SECOND_US);
+    kw_pace_record_work(&pace, &limits, &(struct kw_pace_work){0, SECOND_US, 4000}, SECOND_US + 7000);
+    assert_int_equal(kw_pace_wait_ms(&pace, SECOND_US + 7000), 3);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_submillisecond_pauses_accumulate),
         cmocka_unit_test(test_throttles_only_if_p99_is_high_and_doubled),
         cmocka_unit_test(test_throttles_when_clients_wait_for_connections),
         cmocka_unit_test(test_slow_start),
+        cmocka_unit_test(test_round_trip_counts_toward_the_pause),
         cmocka_unit_test(test_reported_p99_is_not_rounded_up),
         cmocka_unit_test(test_simultaneous_reports_count_once),
         cmocka_unit_test(test_pause_is_capped_after_frozen_node),
