@@ -36,6 +36,8 @@ if(KEYWAY_TESTS)
   foreach(name test_failover_plan test_lease_rule)
     target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease/rule.c)
   endforeach()
+  file(GLOB parts_sources CONFIGURE_DEPENDS ../module/parts/*.c ../module/lib/*.c)
+  target_sources(test_list_parts PRIVATE ${parts_sources})
   # The failover simulator loads one copy of the lease for each node, from the directory of its own program.
   set(entry unit/cluster/failover_plan/module/entry.c)
   file(GLOB lease_sources CONFIGURE_DEPENDS ../module/lease/*.c ../module/server/*.c ../module/lib/*.c)
