@@ -185,11 +185,10 @@ static void bar_print(unsigned long long done, unsigned long long total) {
     (void)printf("[%.*s%.*s] ", filled, full, WIDTH - filled, empty);
 }
 
-void kw_cli_migration_describe(struct kw_str *out, const char *text) {
+static void describe(struct kw_str *out, const char *text, uint64_t copied) {
     const char *waits = strstr(text, " waits=");
     kw_str_printf(out, "%llu of %llu slots, %llu key%s", slots_of(text), field(text, "total"), keys_of(text),
                   KW_CLI_PLURAL(keys_of(text)));
-    unsigned long long copied = field(text, "copied");
     if (copied > 0) kw_str_printf(out, "; %s of large keys copied", KW_CLI_BYTES(copied));
     if (strstr(text, " paused=yes") != NULL)
         kw_str_append_text(out, "; paused (run `keyway-cli ops resume` to continue)");
@@ -205,6 +204,10 @@ void kw_cli_migration_describe(struct kw_str *out, const char *text) {
     unsigned long long pace = field(text, "pace");
     if (pace > 0) kw_str_printf(out, "; throttled to %llu%% to protect client latency", pace);
     if (waits != NULL) kw_str_printf(out, "; waiting: %s", waits + strlen(" waits="));
+}
+
+void kw_cli_migration_describe(struct kw_str *out, const char *text) {
+    describe(out, text, field(text, "copied"));
 }
 
 /* Measures the rest of a migration that this command did not start. */
@@ -276,7 +279,7 @@ static void progress_print(const struct progress *progress, const char *text, bo
     struct kw_str out = {0};
     if (terminal) bar_print(done, total);
     if (progress->bytes > 0) kw_str_printf(&out, "%s of %s, ", KW_CLI_BYTES(done_bytes), KW_CLI_BYTES(progress->bytes));
-    kw_cli_migration_describe(&out, text);
+    describe(&out, text, progress->bytes > 0 ? 0 : copied);
     /* The first windows are no basis for an estimate, and one that is already overdue is not shown. */
     if (done > 0 && done * 100 >= total * ESTIMATE_PERCENT) {
         uint64_t now_ms = kw_clock_ms(), done_ms = copied > 0 ? now_ms - progress->begun_ms : progress->done_ms;

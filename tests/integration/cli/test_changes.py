@@ -237,7 +237,7 @@ class Changes(AttachedTest):
             process.send_signal(signal.SIGINT)
             wait_until(lambda: shows("A slot migration that has started keeps running."), 30, "the report")
             self.assertEqual(process.wait(30), INTERRUPTED)
-            self.assertRegex(shown.decode(), r"\] 0 B of (9|10)\.\d MB")
+            self.assertRegex(shown.decode(), r"\] [1-8]\.\d MB of (9|10)\.\d MB, 0 of 1 slots")
             self.assertNotIn("s left", shown.decode())
 
     def test_backup_resets_its_age(self):
