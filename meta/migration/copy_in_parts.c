@@ -27,6 +27,7 @@ bool kw_parts_are_supported(const struct kw_migration *mig) {
 static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
     if (!reply || mig->task.closing) return false;
     mig->confirmed = kw_redis_int(reply, 0) >= kw_migration_count_replicas(mig, &mig->to, true);
+    if (!mig->confirmed) mig->parts.unconfirmed = UNCONFIRMED_MAX - 1; /* the next part waits too */
     return true;
 }
 
