@@ -159,8 +159,10 @@ static const char *running_text(const redisReply *ops) {
 struct progress {
     uint64_t begun_ms, reported_ms;
     bool shown;
-    unsigned slots; /* that were left at the start */
-    uint64_t bytes; /* the same, or 0 if unknown */
+    unsigned slots;             /* that were left at the start */
+    uint64_t bytes;             /* the same, or 0 if unknown */
+    uint64_t copied_before;     /* of large keys, at the start; it tells nothing about the speed */
+    uint64_t copied, copied_ms; /* of the current windows' large keys, and how long after the start that was reached */
     unsigned done_slots;
     uint64_t done_bytes, done_ms;      /* `done_ms`: how long they took */
     uint64_t light_slots, light_ms;    /* the part of those that had little data */
@@ -273,7 +275,7 @@ static uint64_t estimate_ms(const struct progress *progress, uint64_t done_ms, u
 
 static void progress_print(const struct progress *progress, const char *text, bool terminal) {
     uint64_t total = progress->bytes + (uint64_t)progress->slots * SLOT_BYTES;
-    uint64_t copied = field(text, "copied"), done_bytes = progress->done_bytes + copied;
+    uint64_t copied = progress->copied, done_bytes = progress->done_bytes + copied;
     if (done_bytes > progress->bytes) done_bytes = progress->bytes; /* both are estimates */
     uint64_t done = done_bytes + (uint64_t)progress->done_slots * SLOT_BYTES;
     struct kw_str out = {0};
@@ -281,8 +283,11 @@ static void progress_print(const struct progress *progress, const char *text, bo
     if (progress->bytes > 0) kw_str_printf(&out, "%s of %s, ", KW_CLI_BYTES(done_bytes), KW_CLI_BYTES(progress->bytes));
     describe(&out, text, progress->bytes > 0 ? 0 : copied);
     /* The first windows are no basis for an estimate, and one that is already overdue is not shown. */
+    uint64_t before = progress->copied_before < done ? progress->copied_before : done;
+    done -= before;
+    total -= before;
     if (done > 0 && done * 100 >= total * ESTIMATE_PERCENT) {
-        uint64_t now_ms = kw_clock_ms(), done_ms = copied > 0 ? now_ms - progress->begun_ms : progress->done_ms;
+        uint64_t now_ms = kw_clock_ms(), done_ms = copied > 0 ? progress->copied_ms : progress->done_ms;
         uint64_t end_ms = progress->begun_ms + estimate_ms(progress, done_ms, done, total);
         if (end_ms > now_ms)
             kw_str_printf(&out, "; about %llus left", (unsigned long long)(end_ms - now_ms) / 1000 + 1);
@@ -307,6 +312,10 @@ static void progress_show(struct kw_cli_meta_link *link, struct progress *progre
     }
     kw_migration_op_deinit(&op);
     kw_str_deinit(&record);
+    uint64_t copied = field(text, "copied");
+    if (!progress->shown) progress->copied_before = copied;
+    if (copied != progress->copied) progress->copied_ms = kw_clock_ms() - progress->begun_ms;
+    progress->copied = copied;
     progress->shown = true;
     if (terminal || kw_clock_ms() - progress->reported_ms >= LOG_PROGRESS_MS) {
         progress->reported_ms = kw_clock_ms();

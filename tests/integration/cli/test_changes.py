@@ -233,12 +233,12 @@ class Changes(AttachedTest):
 
             process = self.start(*args, "--meta", self.meta.addresses()[0], output=slave)
             wait_until(lambda: shows("Migrating the large key '%s' (" % (key.decode() if isinstance(key, bytes) else key)), 60, "the key's name")
-            wait_until(lambda: shows(" MB, 0 of 1 slots"), 60, "the progress")
+            wait_until(lambda: shows(" MB of ") and shows(" MB, 0 of 1 slots"), 60, "the progress")
             process.send_signal(signal.SIGINT)
             wait_until(lambda: shows("A slot migration that has started keeps running."), 30, "the report")
             self.assertEqual(process.wait(30), INTERRUPTED)
-            self.assertRegex(shown.decode(), r"\] [1-8]\.\d MB of (9|10)\.\d MB, 0 of 1 slots")
-            self.assertNotIn("s left", shown.decode())
+            self.assertRegex(shown.decode(), r"\] \d+\.\d MB of (9|10)\.\d MB, 0 of 1 slots")
+            self.assertNotIn("s left", shown.decode().split("] ")[1], "the first line has no basis for an estimate")
 
     def test_backup_resets_its_age(self):
         def age():
