@@ -11,8 +11,9 @@
   large-commands
                Run RENAME and ZUNIONSTORE on a million members across shards, next to a plain server
   learning     Learn a busy BullMQ queue that has a million finished jobs
+  scripts      Migrate a numbered database with 100,000 jobs, whose script computes its keys
 
-The last four run only if --only lists them. Their baseline is commit 765f4c56, or e99e8600 for scale-in.
+The last five run only if --only lists them. Their baseline is commit 765f4c56, or e99e8600 for scale-in.
 
 Every migration starts from a new cluster with the same data, and the methods take turns. The load always goes through
 a Keyway proxy, so only the migration method differs. Afterward, every node must have the expected number of keys, and
@@ -39,6 +40,7 @@ import meta_harness
 import reshard_data as data
 import reshard_key_by_key
 import reshard_large_values
+import reshard_scripts
 
 JSON = os.path.join(harness.REPO, "build", "bench-reshard.json")
 BASELINE = "997cb7a"
@@ -67,8 +69,9 @@ def parse(args):
     parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
     options = parser.parse_args(args)
     options.only = options.only.split(",")
-    if not set(options.only) <= set(ROWS + reshard_key_by_key.ROWS + reshard_large_values.ROWS):
-        parser.error("--only takes %s" % ", ".join(ROWS + reshard_key_by_key.ROWS + reshard_large_values.ROWS))
+    rows = ROWS + reshard_key_by_key.ROWS + reshard_large_values.ROWS + reshard_scripts.ROWS
+    if not set(options.only) <= set(rows):
+        parser.error("--only takes %s" % ", ".join(rows))
     return options
 
 
@@ -445,6 +448,8 @@ def main(args):
             reshard_key_by_key.run(name, chosen_server(options), options)
         elif name in reshard_large_values.ROWS:
             reshard_large_values.run(name, chosen_server(options), options)
+        elif name in reshard_scripts.ROWS:
+            reshard_scripts.run(name, chosen_server(options), options)
         elif name == "slot":
             stored["one_slot_ms"] = one_slot_ms()
         else:

@@ -116,7 +116,7 @@ static void note_command(rm_command *command) {
         note_written_keys(command);
 }
 
-static const kw_follower follower = {note_changed, note_command, LARGE_BYTES};
+static const kw_follower follower = {.on_drop = note_changed, .on_command = note_command, .large_bytes = LARGE_BYTES};
 
 static bool is_sending(void) {
     return kw_followed_by == &follower;

@@ -26,7 +26,9 @@ enum {
     LARGE_BYTES = 8 * 1024 * 1024,
     NAME_BYTES = 60,
     TIMEOUT_MS = 1000,
-    KEYS_PER_MS = 50,       /* the speed of a migration of small keys */
+    KEYS_PER_MS = 15,       /* the speed of MIGRATE in one slot; see `./dev bench reshard --only scripts` */
+    RENAMES_PER_MS = 50,    /* the same for keys that were copied before their slot opened */
+    CROWDED_KEYS = 5000,    /* from which a slot gets such copies; see kw_migration_crowded_keys() */
     ENTRIES_PER_MS = 30,    /* the speed of a copy of a stream, which adds each entry with a command */
     NOTICED_MS = 1000,      /* for an open slot */
     QUEUE_MS = 200,         /* above this, a change of its family pauses a queue for less time */
@@ -99,6 +101,9 @@ static void predict_delays(struct kw_cli_size *size, const struct kw_cli_size_so
     slot->has_parts = divisible_bytes > 0;
     slot->is_uncertain = link->err != 0 || slot->keys > kw_redis_len(sample->keys);
     slot->open_ms = slot->keys / KEYS_PER_MS + (slot->bytes - divisible_bytes) / KW_MIGRATION_BYTES_PER_MS;
+    if (strcmp(source->method, "parts") == 0 && slot->keys >= CROWDED_KEYS)
+        slot->open_ms = slot->keys / RENAMES_PER_MS + slot->whole_bytes / KW_MIGRATION_BYTES_PER_MS;
+    slot->is_crowded_on_valkey = strcmp(source->method, "some-parts-in-open-slot") == 0 && slot->keys >= CROWDED_KEYS;
     if (slot->whole_bytes || slot->open_ms >= NOTICED_MS) kw_slot_set_add(&size->disruptive, sample->slot);
     slot->open_ms += open_copy_ms;
     slot->has_slow_copy = open_copy_ms > 0;
@@ -230,10 +235,11 @@ static void report_delays(const struct kw_cli_size *size) {
                                "'cluster-node-timeout' above that time.");
         if (slot->open_ms >= slot->whole_bytes / KW_MIGRATION_BYTES_PER_MS + NOTICED_MS)
             kw_report_progress(
-                "Slot %u has %llu key%s (%s)%s. %s scripts and multi-key commands may wait for about %s, "
+                "Slot %u has %llu key%s (%s)%s%s. %s scripts and multi-key commands may wait for about %s, "
                 "and fail after 'request-timeout'.",
                 worst, (unsigned long long)slot->keys, KW_CLI_PLURAL(slot->keys), KW_CLI_BYTES(slot->bytes),
                 slot->has_slow_copy ? ", including a large stream or set" : "",
+                slot->is_crowded_on_valkey ? ", which Valkey cannot copy in advance" : "",
                 slot->has_queue ? "Its job queues will move first. If they cannot, its" : "Its",
                 KW_CLI_TIME((double)slot->open_ms * 1000));
     }

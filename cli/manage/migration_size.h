@@ -20,6 +20,7 @@ struct kw_cli_size {
         uint64_t keys;
         bool has_parts, is_uncertain; /* uncertain: an unmeasured key could delay clients */
         bool has_slow_copy;           /* scripts also wait for the copy of a large stream or set */
+        bool is_crowded_on_valkey;    /* they also wait for the copy of its many small keys */
         bool has_queue;               /* most of its many keys belong to learned families */
     } slots[KW_SLOT_COUNT];
     struct kw_cli_large_key large_keys[KW_CLI_LARGE_KEYS_MAX]; /* largest first */

@@ -6,10 +6,11 @@
  *
  * A batch is LOCK* - SEND* - FORGET* - UNLOCK. CONFIRM follows each action with a star.
  *
- * A slot with large keys has a window of its own, which starts with:
+ * A slot with large keys, or with many keys, has a window of its own, which starts with:
  *
  *   MEASURE - RECORD staging - STAGE - COPY, COPY ... - UNSTAGE - RECORD open
  *
+ * A batch of small keys with such copies is LOCK* - INSTALL* - SEND* - FORGET* - UNLOCK. These batches come first.
  * A batch of large keys is COPY, COPY ... - LOCK - COPY ... COPY* - SEND* - FORGET* - UNLOCK.
  *
  * If the operator has requested atomic migration, and the nodes support it:
@@ -72,7 +73,8 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
 /* Plans the copy of large keys before their slot opens. RECORD opens it only if the copies were not discarded. */
 static void plan_staging(struct kw_migration_next *next, const struct kw_migration_input *input) {
     const struct kw_migration_progress *progress = &input->progress;
-    bool must_stop = input->op->cancelled || input->op->paused || input->hold || input->target_full;
+    bool must_stop =
+        input->op->cancelled || input->op->paused || input->hold || input->target_full || progress->discarding;
     if (!input->nodes_known || progress->discarded) {
         next->action = KW_MIGRATION_RECORD;
     } else if (!input->target_up || (!input->source_up && !must_stop)) {
@@ -105,9 +107,11 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
         next->why = KW_MIGRATION_REPLICA_REASON;
     } else if (!progress->opened) {
         next->action = KW_MIGRATION_ACCEPT;
+    } else if (progress->has_small_copies && progress->batch <= KW_BATCH_LOCKED) {
+        next->action = progress->batch == KW_BATCH_NONE ? KW_MIGRATION_LOCK : KW_MIGRATION_INSTALL;
     } else if (progress->copy == KW_COPY_RUNNING && progress->batch <= KW_BATCH_LOCKED) {
         next->action = KW_MIGRATION_COPY;
-    } else if (progress->batch == KW_BATCH_LOCKED) {
+    } else if (progress->batch == KW_BATCH_LOCKED || progress->batch == KW_BATCH_INSTALLED) {
         next->action = KW_MIGRATION_SEND;
     } else if (progress->batch != KW_BATCH_NONE) {
         next->action = progress->batch == KW_BATCH_SENT ? KW_MIGRATION_FORGET : KW_MIGRATION_UNLOCK;
@@ -187,6 +191,7 @@ void kw_migration_advance(struct kw_migration_progress *progress, enum kw_migrat
     case KW_MIGRATION_MARK: progress->marked = true; break;
     case KW_MIGRATION_ACCEPT: progress->opened = true; break;
     case KW_MIGRATION_LOCK: progress->batch = KW_BATCH_LOCKED; break;
+    case KW_MIGRATION_INSTALL: progress->batch = KW_BATCH_INSTALLED; break;
     case KW_MIGRATION_SEND: progress->batch = KW_BATCH_SENT; break;
     case KW_MIGRATION_FORGET: progress->batch = KW_BATCH_FORGOTTEN; break;
     case KW_MIGRATION_UNLOCK:
@@ -208,6 +213,6 @@ void kw_migration_advance_copy(struct kw_migration_progress *progress, enum kw_m
 }
 
 bool kw_migration_confirms_target(const struct kw_migration_progress *progress) {
-    return progress->opened &&
-           (progress->batch == KW_BATCH_NONE || progress->batch == KW_BATCH_SENT || progress->copy == KW_COPY_READY);
+    bool has_new_keys = progress->batch == KW_BATCH_INSTALLED || progress->batch == KW_BATCH_SENT;
+    return progress->opened && (progress->batch == KW_BATCH_NONE || has_new_keys || progress->copy == KW_COPY_READY);
 }

@@ -22,6 +22,7 @@ enum {
 enum kw_migration_batch {
     KW_BATCH_NONE,
     KW_BATCH_LOCKED,    /* the source has the keys */
+    KW_BATCH_INSTALLED, /* so does the target, which has renamed its copies */
     KW_BATCH_SENT,      /* the target has the keys, or an interrupted batch was repaired; the source has a backup */
     KW_BATCH_FORGOTTEN, /* the source has dropped the backup */
 };
@@ -49,6 +50,8 @@ struct kw_migration_progress {
     bool notified;                    /* the source and the other primaries were notified */
     bool settled;                     /* no node has a higher epoch */
     bool staged, unstaged, discarded; /* STAGING: the actions of those names have run */
+    bool discarding;                  /* DISCARD has begun. It must finish, even if it has already made room. */
+    bool has_small_copies;            /* OPEN: batches rename the copies of small keys. This precedes `copy`. */
     enum kw_migration_batch batch;
     enum kw_migration_copy copy;
     /* OPEN: the key size to record before the next key may be sent; 0 if none */
@@ -78,6 +81,7 @@ enum kw_migration_action {
     KW_MIGRATION_MARK,    /* set the window to migrating on the source */
     KW_MIGRATION_ACCEPT,  /* set the window to importing on the target, and repair an interrupted batch */
     KW_MIGRATION_LOCK,    /* choose a batch of keys, and lock them on the source */
+    KW_MIGRATION_INSTALL, /* rename the target's copies of the batch, if it has small copies */
     KW_MIGRATION_SEND,    /* move the batch */
     KW_MIGRATION_FORGET,  /* drop the source's backup of the batch */
     KW_MIGRATION_UNLOCK,  /* let clients use the batch's keys again */

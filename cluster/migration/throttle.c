@@ -44,6 +44,11 @@ void kw_pace_observe(struct kw_pace *pace, const struct kw_pace_limits *limits, 
     pace->cut_us = now_us;
 }
 
+void kw_pace_hurry(struct kw_pace *pace) {
+    pace->cut = 0;
+    pace->saturated_us = 0;
+}
+
 unsigned kw_pace_keys(const struct kw_pace *pace) {
     if (pace->keys < KW_PACE_KEYS_MIN) return KW_PACE_KEYS_MIN;
     return pace->keys < KW_PACE_KEYS_MAX ? pace->keys : KW_PACE_KEYS_MAX;

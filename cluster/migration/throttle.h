@@ -48,6 +48,8 @@ struct kw_pace {
 void kw_pace_begin(struct kw_pace *pace, uint64_t now_us);
 void kw_pace_observe(struct kw_pace *pace, const struct kw_pace_limits *limits, const struct kw_pace_report *report,
                      uint64_t now_us);
+/* Forgets the proxies' reports, so that only the configured share limits the next batch. */
+void kw_pace_hurry(struct kw_pace *pace);
 /* Returns the pace that the clients' p99 allows, from KW_PACE_MIN to 100. */
 unsigned kw_pace_percent(const struct kw_pace *pace, uint64_t now_us);
 /* Returns the effective pace in percent, with all limits applied, for display. */

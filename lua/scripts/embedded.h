@@ -30,7 +30,7 @@ extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_mig
     kw_lua_migration_touch[];
 extern const char kw_lua_migration_atomic[], kw_lua_migration_count[], kw_lua_migration_purge[];
 extern const char kw_lua_migration_lock[], kw_lua_migration_forget[], kw_lua_migration_unlock[];
-extern const char kw_lua_migration_parts[], kw_lua_migration_send_part[];
+extern const char kw_lua_migration_parts[], kw_lua_migration_send_part[], kw_lua_migration_small_keys[];
 extern const char kw_lua_txn_hop[], kw_lua_txn_read[], kw_lua_txn_embedded[];
 extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wrappers_function[],
     kw_lua_wrappers_no_function[];

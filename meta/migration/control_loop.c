@@ -451,6 +451,7 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
         mig->alarm = NULL;
         mig->spare[0] = '\0';
         mig->keys = 0;
+        mig->sending.has_renamed = false;
         if (mig->op.step != KW_MIGRATION_OPEN && mig->op.step != KW_MIGRATION_CLAIM)
             mig->copied_bytes.committed = mig->copied_bytes.pending = 0;
         if (mig->op.step != KW_MIGRATION_OPEN) mig->parts = (struct kw_migration_parts){-1, .ack = mig->parts.ack};
@@ -501,6 +502,8 @@ static void destroy(void *owner) {
     kw_str_deinit(&mig->to.traffic);
     for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_node_command_deinit(&mig->sending.parts[i]);
     kw_node_command_deinit(&mig->sending.expiries);
+    kw_args_deinit(&mig->sending.locked);
+    kw_str_deinit(&mig->sending.installed);
     kw_node_command_deinit(&mig->repairs);
     kw_args_deinit(&mig->atomic_state.libraries);
     kw_args_deinit(&mig->atomic_state.latest);

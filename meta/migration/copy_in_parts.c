@@ -26,7 +26,7 @@ bool kw_parts_are_supported(const struct kw_migration *mig) {
 
 static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
     if (!reply || mig->task.closing) return false;
-    mig->confirmed = kw_redis_int(reply, 0) >= kw_migration_count_replicas(mig, &mig->to, true);
+    mig->confirmed &= kw_redis_int(reply, 0) >= kw_migration_count_replicas(mig, &mig->to, true);
     if (!mig->confirmed) mig->parts.unconfirmed = UNCONFIRMED_MAX - 1; /* the next part waits too */
     return true;
 }
@@ -62,12 +62,17 @@ void kw_parts_unstage(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->to, kw_migration_check_reply, "CLUSTER SETSLOT %d STABLE", mig->parts.slot);
 }
 
+static bool on_discarded(struct kw_migration *mig, const redisReply *reply) {
+    mig->confirmed &= kw_redis_int(reply, 0) == 1;
+    return kw_migration_check_reply(mig, reply);
+}
+
 void kw_parts_delete_copies(struct kw_migration *mig) {
     if (!kw_migration_probe(mig, &mig->to)->info.has_module) return;
     struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts, 0);
     kw_node_command_words(&call, "DISCARD %s", mig->from.id);
     kw_migration_append_slots(&call, &mig->op.window);
-    kw_migration_send_call(mig, &mig->to, &call, kw_migration_check_reply);
+    kw_migration_send_call(mig, &mig->to, &call, on_discarded);
 }
 
 /* The source may be down. It stops following by itself. */
@@ -94,6 +99,7 @@ static void record_work(struct kw_migration *mig, uint64_t target_us) {
     uint64_t change_us = busy_us * part->change_cost / (1ULL + part->cost + part->change_cost);
     struct kw_pace_work work = {part->cost / KW_MIGRATION_KEY_BYTES, mig->step_started_us + change_us,
                                 OVERHEAD_US + busy_us - change_us};
+    if (kw_migration_must_hurry(mig)) kw_pace_hurry(&mig->pace);
     kw_pace_record_work(&mig->pace, &mig->options.settings->migration, &work, kw_clock_us());
 }
 
@@ -120,7 +126,7 @@ static bool on_applied(struct kw_migration *mig, const redisReply *reply) {
 }
 
 static const char *mode_of(const struct kw_migration *mig) {
-    if (mig->op.step == KW_MIGRATION_STAGING && kw_migration_is_valkey(mig, &mig->to)) return "foreign";
+    if (mig->op.step == KW_MIGRATION_STAGING) return kw_migration_is_valkey(mig, &mig->to) ? "foreign" : "stage";
     if (mig->step.action == KW_MIGRATION_COPY) return mig->progress.batch == KW_BATCH_LOCKED ? "finish" : "follow";
     return mig->step.action == KW_MIGRATION_LOCK ? "lock" : "commit";
 }
@@ -220,5 +226,6 @@ void kw_parts_send(struct kw_migration *mig) {
     kw_node_command_number(&call, kw_migration_max_measured(mig) + 2LL * KW_PACE_KEYS_MAX); /* all that LOCK has seen */
     kw_node_command_number(&call, part_bytes(mig));
     kw_node_command_number(&call, parts->reads_ahead);
+    kw_node_command_number(&call, kw_migration_crowded_keys(mig));
     kw_migration_send_call(mig, &mig->from, &call, on_sent);
 }

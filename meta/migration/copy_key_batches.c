@@ -254,10 +254,17 @@ static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
     return true;
 }
 
+/* The pacer aims far below 'move-max-block-ms', so its batches spend most of their time on round trips. */
+static long long batch_keys(const struct kw_migration *mig) {
+    long long paced = kw_pace_keys(&mig->pace), allowed = kw_migration_max_bytes(mig) / KW_MIGRATION_KEY_BYTES;
+    if (!kw_migration_must_hurry(mig) || allowed < paced) return paced;
+    return allowed < KW_PACE_KEYS_MAX ? allowed : KW_PACE_KEYS_MAX;
+}
+
 /* See lua/scripts/migration/lock.lua for the arguments. */
 void kw_migration_lock_batch(struct kw_migration *mig) {
     struct kw_migration_sending *sending = &mig->sending;
-    long long keys = kw_pace_keys(&mig->pace), bytes = keys * KW_MIGRATION_KEY_BYTES;
+    long long keys = batch_keys(mig), bytes = keys * KW_MIGRATION_KEY_BYTES;
     long long max_bytes = kw_migration_max_bytes(mig) / 2; /* the last key may exceed the limit */
     bool sizes_valid = kw_clock_ms() - mig->phase_started_ms < SIZES_VALID_MS;
     if (sending->max_slots == 0) sending->max_slots = BATCH_SLOTS_FIRST;

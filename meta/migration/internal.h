@@ -14,7 +14,7 @@
 #include "meta/migration/slot_colocation.h"
 #include "raft/node.h"
 
-#define KW_MIGRATION_NO_ROOM "a slot's large keys would leave the target with less than 10% of its maxmemory free"
+#define KW_MIGRATION_NO_ROOM "a slot's keys would leave the target with less than 10% of its maxmemory free"
 
 #define KW_MIGRATION_QUORUM_REASON "the metadata leader keeps stalling, or the other metadata nodes respond too slowly"
 
@@ -68,6 +68,10 @@ struct kw_migration_sending {
     struct kw_slot_set small; /* from MEASURE: slots whose keys are all at most KW_MIGRATION_KEY_BYTES */
     struct kw_slot_set batch; /* the slots of the batch in flight */
     struct kw_str unreleased; /* owned; the keys of a failed batch whose notifications are still held back */
+    /* For rename_batch.c. */
+    struct kw_args locked;   /* owned; the reply to LOCK */
+    struct kw_str installed; /* owned; the replies to INSTALL */
+    bool has_renamed;        /* this window has had such a batch */
 };
 
 /* A part that the source has sent. */
@@ -268,6 +272,14 @@ struct kw_topo_view *kw_migration_parse_view(const redisReply *reply);
 void kw_migration_measure(struct kw_migration *mig);
 /* Sizes the next window by how long this one took. Call it when the last key has left the source. */
 void kw_migration_adapt_window(struct kw_migration *mig);
+/* Returns the number of keys from which a slot's small keys are copied before it opens, or 0 if they never are. */
+long long kw_migration_crowded_keys(const struct kw_migration *mig);
+/* Returns true if the open window must not slow down for the clients' latency, because they are waiting for it. */
+bool kw_migration_must_hurry(const struct kw_migration *mig);
+/* LOCK, INSTALL and SEND while `progress.has_small_copies` is set (rename_batch.c). */
+void kw_rename_batch_lock(struct kw_migration *mig);
+void kw_rename_batch_install(struct kw_migration *mig);
+void kw_rename_batch_commit(struct kw_migration *mig);
 /* LOCK, SEND and UNLOCK, and their parts of BEGIN and CONFIRM (copy_key_batches.c). */
 void kw_migration_lock_batch(struct kw_migration *mig);
 void kw_migration_send_keys(struct kw_migration *mig);
@@ -290,5 +302,5 @@ void kw_parts_unstage(struct kw_migration *mig);
 void kw_parts_discard(struct kw_migration *mig);
 /* Runs COPY, LOCK or SEND, which sets `parts.outcome`. */
 void kw_parts_send(struct kw_migration *mig);
-/* Deletes what interrupted copies have left in the window. The target must be importing it. */
+/* Deletes what interrupted copies have left in the window. Clears `confirmed` if that takes another call. */
 void kw_parts_delete_copies(struct kw_migration *mig);

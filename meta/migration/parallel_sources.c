@@ -54,7 +54,7 @@ static bool may_open_window(const struct kw_migration *mig) {
 
 /* Returns true if the action sends keys to the target, or interferes with such a batch. */
 static bool uses_target(const struct kw_migration *mig, enum kw_migration_action action) {
-    return action == KW_MIGRATION_SEND ||
+    return action == KW_MIGRATION_SEND || action == KW_MIGRATION_INSTALL ||
            (action == KW_MIGRATION_ACCEPT && (mig->has_failed_batch || mig->sending.unreleased.len));
 }
 

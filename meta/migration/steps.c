@@ -117,6 +117,7 @@ static void list_replica_links(struct kw_migration *mig, struct kw_migration_pee
 /* ---- step completion */
 
 void kw_migration_record_work(struct kw_migration *mig, unsigned keys) {
+    if (kw_migration_must_hurry(mig)) kw_pace_hurry(&mig->pace);
     kw_pace_record_batch(&mig->pace, &mig->options.settings->migration, keys, mig->step_started_us, kw_clock_us());
 }
 
@@ -142,7 +143,10 @@ static void record_progress(struct kw_migration *mig) {
         if (mig->stall.first_ms) pause_ms = LOCKED_MS;
         break;
     case KW_MIGRATION_UNSTAGE: progress->unstaged = true; break;
-    case KW_MIGRATION_DISCARD: progress->discarded = mig->confirmed; break;
+    case KW_MIGRATION_DISCARD:
+        progress->discarding = true;
+        progress->discarded = mig->confirmed;
+        break;
     case KW_MIGRATION_MEASURE:
         if (progress->ready) break;
         kw_migration_record_stall(mig, false, "the target primary does not report cluster_state:ok");
@@ -154,6 +158,7 @@ static void record_progress(struct kw_migration *mig) {
         if (mig->parts.slot >= 0 && !mig->parts.has_failed &&
             kw_slot_set_has(&mig->op.window, (unsigned)mig->parts.slot))
             progress->copy = KW_COPY_RUNNING;
+        progress->has_small_copies = progress->copy == KW_COPY_RUNNING;
         break;
     case KW_MIGRATION_MARK:
         if (mig->confirmed) {
@@ -165,6 +170,7 @@ static void record_progress(struct kw_migration *mig) {
         break;
     case KW_MIGRATION_ACCEPT:
     case KW_MIGRATION_LOCK:
+    case KW_MIGRATION_INSTALL:
     case KW_MIGRATION_SEND:
     case KW_MIGRATION_FORGET:
     case KW_MIGRATION_UNLOCK:
@@ -672,7 +678,8 @@ void kw_migration_run_step(struct kw_migration *mig) {
     kw_control_link_cork(mig->from.link, true);
     kw_control_link_cork(mig->to.link, true);
     enum kw_migration_action action = mig->step.action;
-    mig->parts.is_active = mig->progress.copy != KW_COPY_NONE &&
+    bool renames = mig->progress.has_small_copies;
+    mig->parts.is_active = !renames && mig->progress.copy != KW_COPY_NONE &&
                            (action == KW_MIGRATION_COPY || action == KW_MIGRATION_LOCK || action == KW_MIGRATION_SEND);
     switch (mig->parts.is_active ? KW_MIGRATION_COPY : action) {
     case KW_MIGRATION_STAGE: kw_parts_stage(mig); break;
@@ -683,8 +690,9 @@ void kw_migration_run_step(struct kw_migration *mig) {
     case KW_MIGRATION_BEGIN: kw_migration_begin_window(mig); break;
     case KW_MIGRATION_ACCEPT: kw_migration_accept_window(mig); break;
     case KW_MIGRATION_MARK: mark(mig); break;
-    case KW_MIGRATION_LOCK: kw_migration_lock_batch(mig); break;
-    case KW_MIGRATION_SEND: kw_migration_send_keys(mig); break;
+    case KW_MIGRATION_LOCK: (renames ? kw_rename_batch_lock : kw_migration_lock_batch)(mig); break;
+    case KW_MIGRATION_INSTALL: kw_rename_batch_install(mig); break;
+    case KW_MIGRATION_SEND: (renames ? kw_rename_batch_commit : kw_migration_send_keys)(mig); break;
     case KW_MIGRATION_FORGET: forget(mig); break;
     case KW_MIGRATION_UNLOCK: kw_migration_unlock_batch(mig); break;
     case KW_MIGRATION_CONFIRM:

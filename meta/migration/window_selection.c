@@ -52,6 +52,22 @@ void kw_migration_adapt_window(struct kw_migration *mig) {
     mig->timely_slots = clamp(slots * OPEN_GOAL_MS / took_ms, SLOTS_MIN, clamp(slots * 5 / 4, SLOTS_FIRST, SLOTS_MAX));
 }
 
+/* Valkey cannot run RESTORE before the slot opens (see kw_parts_stage()). */
+long long kw_migration_crowded_keys(const struct kw_migration *mig) {
+    bool has_probes = kw_migration_probe(mig, &mig->from) && kw_migration_probe(mig, &mig->to);
+    if (!has_probes || !kw_parts_are_supported(mig) || kw_migration_is_valkey(mig, &mig->to)) return 0;
+    return clamp((uint64_t)kw_migration_max_measured(mig), 1, KEYS_MAX);
+}
+
+/*
+ * A window of one slot cannot get smaller. Its waiting scripts raise the latency that the proxies report, so throttling
+ * would make them wait up to eight times as long, until they fail.
+ */
+bool kw_migration_must_hurry(const struct kw_migration *mig) {
+    if (mig->op.step != KW_MIGRATION_OPEN || kw_slot_set_count(&mig->op.window) != 1) return false;
+    return mig->sending.has_renamed || kw_clock_ms() - mig->phase_started_ms >= OPEN_GOAL_MS / 2;
+}
+
 /* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
 static unsigned max_slots(const struct kw_migration *mig) {
     unsigned share = (unsigned)mig->options.settings->migration.share_percent;
@@ -130,18 +146,20 @@ static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *c
         snprintf(mig->why, sizeof(mig->why), "%s", KW_MIGRATION_NO_ROOM);
         return;
     }
+    long long crowded_keys = kw_migration_crowded_keys(mig);
+    bool is_staged = divisible_bytes || (crowded_keys && keys >= crowded_keys);
     /* A slow slot gets its own window, so that the scripts of other slots do not wait for it. */
-    if (divisible_bytes || keys >= KEYS_MAX) {
+    if (is_staged || keys >= KEYS_MAX) {
         mig->window_keys = KEYS_MAX;
         if (kw_slot_set_count(&mig->next_window) > 0) return;
     }
-    if (divisible_bytes) mig->parts.slot = (int)slot;
+    if (is_staged) mig->parts.slot = (int)slot;
     kw_slot_set_add(&mig->next_window, slot);
 }
 
 static bool on_measured(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY && !mig->task.closing;
-    for (size_t i = 0; ok && i + 4 < reply->elements; i += 5) {
+    for (size_t i = 0; ok && mig->parts.slot < 0 && i + 4 < reply->elements; i += 5) {
         redisReply *const *row = reply->element + i;
         mig->measure_cursor = (unsigned)row[0]->integer % KW_SLOT_COUNT + 1;
         mig->window_keys += (unsigned)row[1]->integer;

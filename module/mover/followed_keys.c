@@ -163,6 +163,7 @@ static kw_text record_steps(rm_context *context, followed_key *key, kw_text name
 /* The expiry time is read only at the end. */
 static int on_key_event(rm_context *context, int type, const char *name, rm_string *key_name) {
     if (other_listener) other_listener(context, type, name, key_name);
+    if (kw_followed_by && kw_followed_by->on_event) kw_followed_by->on_event(kw_text_of(key_name));
     followed_key *key = keys ? find_key(kw_text_of(key_name)) : NULL;
     if (!key || strcmp(name, "expire") == 0 || strcmp(name, "persist") == 0) return RM_OK;
     kw_event event = {.name = keep(&key->events, (kw_text){name, strlen(name)})};
@@ -216,6 +217,7 @@ static void remove_key(followed_key **link) {
 void kw_followed_stop(void) {
     while (keys) remove_key(&keys);
     kw_transfer_start((kw_list){0});
+    if (kw_followed_by && kw_followed_by->on_stop) kw_followed_by->on_stop();
     kw_followed_by = NULL;
 }
 
@@ -231,6 +233,10 @@ bool kw_followed_start(const kw_follower *owner, kw_list targets) {
 
 void kw_followed_tick(void) {
     if (kw_followed_by && kw_server_clock_us() - used_us > ABANDONED_US) kw_followed_stop();
+}
+
+void kw_followed_renew(void) {
+    used_us = kw_server_clock_us();
 }
 
 void kw_followed_add(kw_text name, kw_text copy, size_t target, long long bytes) {

@@ -11,6 +11,8 @@ typedef struct {
     void (*on_drop)(kw_text name); /* the key is no longer followed, because it is gone, small or indivisible */
     void (*on_command)(rm_command *command); /* any that leaves the filter */
     long long large_bytes;                   /* a key below half of this is dropped */
+    void (*on_event)(kw_text name);          /* of any key */
+    void (*on_stop)(void);                   /* the session has ended, for whatever reason */
 } kw_follower;
 
 typedef struct {
@@ -38,6 +40,8 @@ bool kw_followed_start(const kw_follower *owner, kw_list targets);
 void kw_followed_stop(void);
 /* Stops if the leader has abandoned the session. Call it from the periodic timer. */
 void kw_followed_tick(void);
+/* Notes that the leader still uses the session, although it runs no round. */
+void kw_followed_renew(void);
 
 /* Starts to copy a key, unless it is already followed. `bytes` is its size, or 0. */
 void kw_followed_add(kw_text name, kw_text copy, size_t target, long long bytes);

@@ -1,21 +1,31 @@
 /*
  * On the source (lua/scripts/migration/send_part.lua):
  *
- *   KW.PARTS START target slot large-bytes [name copy ...]   Without keys, it ends the session.
+ *   KW.PARTS START target slot large-bytes [name copy ...]   Without a size, it ends the session.
  *   KW.PARTS SEND target slot mode ack bytes reads-ahead     Returns what the script returns.
+ *   KW.PARTS SMALL target slot                               Adds the small keys to a new session.
  *   KW.PARTS DIVIDES name                                    Returns 1 if the key can be copied in parts.
  *   KW.PARTS KEYS                                            Returns the names of the keys and of their copies.
  *
  * On the target, where the hash keyway:{TAG}copies has a field for each copy:
  *
  *   KW.PARTS APPLY source slot mode id                       Returns the acknowledgment, and its microseconds.
- *   KW.PARTS DISCARD source slot [slot ...]                  Deletes the copies.
+ *   KW.PARTS DISCARD source slot [slot ...]                  Deletes some copies, and returns 1 if none is left.
+ *
+ * For a batch of small keys (small_keys.h). INSTALL runs on the target:
+ *
+ *   KW.PARTS LOCK target slot backup count                   Returns the last round's ID and lists of names, if any.
+ *   KW.PARTS INSTALL source slot id names                    Returns which of them it has installed.
+ *   KW.PARTS COMMIT target slot backup installed             Returns the names that stay, and how many have moved.
+ *   KW.PARTS ABANDON                                         Makes COMMIT fail.
  */
 #include "module/mover/slot_copies.h"
 
+#include "module/lib/resp.h"
 #include "module/lib/slots.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"
+#include "module/mover/small_keys.h"
 #include "module/server/arguments.h"
 #include "module/server/clock.h"
 
@@ -28,7 +38,10 @@ static struct {
     const char *status; /* of the current round */
     kw_follow_mode mode;
     long long copied_bytes;
-} sending;
+} sending = {.follower = {.on_drop = kw_small_keys_note_change,
+                          .on_command = kw_small_keys_note_command,
+                          .on_event = kw_small_keys_note_change,
+                          .on_stop = kw_small_keys_stop}};
 
 static struct {
     int slot;
@@ -40,7 +53,7 @@ static struct {
 static int start(rm_context *context, kw_list args, int slot) {
     enum { LARGE_BYTES = SLOT + 1, FIRST_KEY };
     if (kw_followed_by == &sending.follower) kw_followed_stop();
-    if (args.count <= FIRST_KEY) return rm.ReplyWithSimpleString(context, "OK");
+    if (args.count <= LARGE_BYTES) return rm.ReplyWithSimpleString(context, "OK");
     if (!kw_text_to_integer(args.items[LARGE_BYTES], &sending.follower.large_bytes) ||
         !kw_followed_start(&sending.follower, (kw_list){&args.items[PEER], 1}))
         return rm.ReplyWithError(context, "ERR cannot follow the keys");
@@ -58,14 +71,22 @@ static int reply_with_strings(rm_context *context, kw_list strings, long more) {
     return RM_OK;
 }
 
-static kw_follow_status send_round(kw_part *part, kw_text ack, kw_text mode) {
+static bool has_session(kw_text target, int slot) {
+    return kw_followed_by == &sending.follower && sending.slot == slot &&
+           kw_text_equals(target, (kw_text){sending.target, sizeof sending.target});
+}
+
+static kw_follow_status send_round(rm_context *context, kw_part *part, kw_text ack, kw_text mode) {
     kw_follow_status status = kw_followed_read(part, ack, sending.mode);
+    bool has_small_keys = kw_small_keys_are_copying() && kw_text_is(mode, "stage");
+    if (has_small_keys) status.is_ready &= kw_small_keys_send(context, part);
+    bool has_keys = has_small_keys || kw_followed_list(part->arena).count > 0;
     bool is_unchanged = kw_text_is(mode, "commit") && !kw_transfer_has_entries(0);
-    sending.status = status.has_failed                          ? "failed"
-                     : kw_followed_list(part->arena).count == 0 ? "none"
-                     : !status.is_ready                         ? "more"
-                     : is_unchanged                             ? "unchanged"
-                                                                : "ready";
+    sending.status = status.has_failed  ? "failed"
+                     : !has_keys        ? "none"
+                     : !status.is_ready ? "more"
+                     : is_unchanged     ? "unchanged"
+                                        : "ready";
     sending.copied_bytes = status.copied_bytes;
     kw_transfer_send();
     return status;
@@ -78,16 +99,15 @@ static int send(rm_context *context, kw_arena *arena, kw_list args, int slot) {
     (void)kw_text_to_integer(args.items[BYTES], &bytes);
     kw_part part = kw_transfer_part(arena, bytes);
     kw_follow_mode mode = {.is_foreign = kw_text_is(name, "foreign"), .closes_multi = true};
-    mode.is_locked = !mode.is_foreign && !kw_text_is(name, "follow");
-    bool is_current = kw_followed_by == &sending.follower && sending.slot == slot &&
-                      kw_text_equals(args.items[PEER], (kw_text){sending.target, sizeof sending.target});
+    mode.is_locked = !mode.is_foreign && !kw_text_is(name, "follow") && !kw_text_is(name, "stage");
+    bool is_current = has_session(args.items[PEER], slot);
     bool may_read_ahead = !mode.is_locked && kw_text_is(args.items[READS_AHEAD], "1");
     kw_round round = KW_ROUND_LOST;
     if (is_current) round = may_read_ahead && kw_transfer_read_ahead(ack) ? KW_ROUND_NEW : kw_transfer_advance(ack);
     kw_text id = round == KW_ROUND_PENDING ? kw_transfer_next_id(ack) : kw_transfer_id();
     if (round == KW_ROUND_NEW) {
         sending.mode = mode;
-        change_cost = send_round(&part, ack, name).change_cost;
+        change_cost = send_round(context, &part, ack, name).change_cost;
     } else if (round == KW_ROUND_LOST) {
         sending.status = "lost";
     } else if (strcmp(sending.status, "ready") != 0 || mode.is_locked != sending.mode.is_locked ||
@@ -107,18 +127,36 @@ static void collect_name(rm_key *hash KW_UNUSED, rm_string *field, rm_string *va
     kw_buffer_push(names, kw_arena_copy(((kw_buffer *)names)->arena, kw_text_of(field)));
 }
 
-static void discard(rm_context *context, kw_arena *arena, int slot) {
-    kw_buffer names = {.arena = arena};
-    kw_buffer_push(&names, kw_slot_key(arena, slot, "copies", KW_TEXT("")));
-    rm_string *name = kw_string_new(kw_buffer_list(&names).items[0]);
+/* Returns true if no copy is left. The cursor only skips the part of the hash that earlier calls have emptied. */
+static bool discard(rm_context *context, kw_arena *arena, int slot) {
+    enum { FIRST_COPY = 2, COPIES_MAX = 1000 };
+    static rm_cursor *cursor;
+    kw_text copies = kw_slot_key(arena, slot, "copies", KW_TEXT(""));
+    kw_buffer argv = {.arena = arena};
+    kw_buffer_push(&argv, KW_TEXT("HDEL"));
+    kw_buffer_push(&argv, copies);
+    rm_string *name = kw_string_new(copies);
     rm_key *hash = rm.OpenKey(context, name, RM_OPEN_READ | RM_OPEN_WRITE);
-    rm_cursor *cursor = rm.ScanCursorCreate();
-    while (rm.KeyType(hash) == RM_TYPE_HASH && rm.ScanKey(hash, cursor, collect_name, &names)) continue;
-    rm.ScanCursorDestroy(cursor);
+    bool has_more = rm.KeyType(hash) == RM_TYPE_HASH;
+    if (!cursor) cursor = rm.ScanCursorCreate();
+    while (has_more && kw_buffer_list(&argv).count < COPIES_MAX)
+        has_more = rm.ScanKey(hash, cursor, collect_name, &argv);
+    if (!has_more) {
+        rm.ScanCursorDestroy(cursor);
+        cursor = NULL;
+    }
+    rm.CloseKey(hash);
+
+    kw_list unlist = kw_buffer_list(&argv);
+    kw_part index = kw_transfer_part(arena, 0);
+    for (size_t i = FIRST_COPY; i < unlist.count; i++) kw_foreign_unlink(context, unlist.items[i]);
+    kw_foreign_use(context, &index);
+    if (unlist.count > FIRST_COPY) (void)kw_part_call(&index, unlist);
+    hash = rm.OpenKey(context, name, RM_OPEN_WRITE);
+    bool is_done = rm.KeyType(hash) != RM_TYPE_HASH;
     rm.CloseKey(hash);
     rm.FreeString(NULL, name);
-    for (size_t i = 0; i < kw_buffer_list(&names).count; i++)
-        kw_foreign_unlink(context, kw_buffer_list(&names).items[i]);
+    return is_done;
 }
 
 static void apply_entry(rm_context *context, kw_part *part, const kw_transfer_entry *entry) {
@@ -131,11 +169,80 @@ static void apply_entry(rm_context *context, kw_part *part, const kw_transfer_en
         return;
     }
     kw_part_apply(part, entry->copy, entry->steps);
+    /* MIGRATE moves a small key that has no copy, so its failure need not restart all the others. */
+    if (!entry->tag.length && (part->error.length || !entry->steps.length)) {
+        part->error.length = 0;
+        kw_foreign_unlink(context, entry->copy);
+        (void)kw_part_call(&index, KW_LIST(KW_TEXT("HDEL"), copies, entry->copy));
+        return;
+    }
     (void)kw_part_call(&index, KW_LIST(KW_TEXT("HSET"), copies, entry->copy, KW_TEXT("")));
 }
 
 void kw_parts_on_eviction(kw_text name) {
     if (kw_key_is_internal(name) && kw_text_contains(name, "}cop")) kw_transfer_forget(KW_TEXT(""));
+}
+
+/* ---- A batch of small keys */
+
+enum { BACKUP = SLOT + 1, COUNT, BATCH_ARGUMENTS, INSTALLED = COUNT, ROUND_ID = BACKUP, NAMES = COUNT };
+
+static kw_text encode(kw_arena *arena, kw_list names) {
+    kw_buffer list = {.arena = arena};
+    kw_buffer_strings(&list, names);
+    return kw_buffer_contents(&list);
+}
+
+static int reply_with_error(rm_context *context, const kw_part *part) {
+    return rm.ReplyWithError(context, kw_arena_copy(part->arena, kw_reply_head(part->error).text).bytes);
+}
+
+static int lock_batch(rm_context *context, kw_part *part, kw_list args, int slot) {
+    enum { LIST_NAMES = 160 };
+    uint64_t count;
+    if (!kw_text_to_number(args.items[COUNT], INT32_MAX, &count)) return rm.ReplyWithError(context, "ERR syntax error");
+    if (!has_session(args.items[PEER], slot)) return rm.ReplyWithArray(context, 0);
+    kw_followed_renew();
+    kw_list names = kw_small_keys_lock(context, part, args.items[BACKUP], count);
+    if (part->error.length) return reply_with_error(context, part);
+    if (names.count == 0) return rm.ReplyWithArray(context, 0);
+    kw_buffer reply = {.arena = part->arena};
+    kw_buffer_push(&reply, kw_transfer_id());
+    for (size_t i = 0; i < names.count; i += LIST_NAMES) {
+        size_t left = names.count - i;
+        kw_buffer_push(&reply, encode(part->arena, (kw_list){names.items + i, left < LIST_NAMES ? left : LIST_NAMES}));
+    }
+    return reply_with_strings(context, kw_buffer_list(&reply), 0);
+}
+
+/* A promoted replica, or a restarted node, may have an older copy than the one that the source has sent last. */
+static int install_batch(rm_context *context, kw_part *part, kw_list args, int slot) {
+    kw_list names = kw_reply_strings(part->arena, args.items[NAMES]);
+    kw_text installed = {memset(kw_arena_alloc(part->arena, names.count + 1), '0', names.count), names.count};
+    if (kw_transfer_is_applied(args.items[PEER], args.items[ROUND_ID]))
+        installed = kw_small_keys_install(context, part, slot, names);
+    return rm.ReplyWithStringBuffer(context, installed.bytes, installed.length);
+}
+
+static int commit_batch(rm_context *context, kw_part *part, kw_list args) {
+    kw_list kept;
+    size_t moved = kw_small_keys_commit(context, part, args.items[BACKUP], args.items[INSTALLED], &kept);
+    if (part->error.length) return reply_with_error(context, part);
+    reply_with_strings(context, KW_LIST(encode(part->arena, kept)), 1);
+    return rm.ReplyWithLongLong(context, (long long)moved);
+}
+
+static int run_small(rm_context *context, kw_part *part, kw_list args, int slot) {
+    kw_text verb = args.items[VERB];
+    if (kw_text_is(verb, "small") && has_session(args.items[PEER], slot)) {
+        kw_small_keys_start(slot, sending.follower.large_bytes);
+        return rm.ReplyWithSimpleString(context, "OK");
+    }
+    if (args.count != BATCH_ARGUMENTS) return rm.ReplyWithError(context, "ERR syntax error");
+    if (kw_text_is(verb, "lock")) return lock_batch(context, part, args, slot);
+    if (kw_text_is(verb, "install")) return install_batch(context, part, args, slot);
+    if (kw_text_is(verb, "commit")) return commit_batch(context, part, args);
+    return rm.ReplyWithError(context, "ERR syntax error");
 }
 
 /* ---- The command */
@@ -147,24 +254,30 @@ static int run(rm_context *context, kw_arena *arena, kw_list args) {
     if (kw_text_is(verb, "divides") && args.count == VERB + 2)
         return rm.ReplyWithLongLong(context, kw_value_type_of(&part, args.items[VERB + 1]) != NULL);
     if (kw_text_is(verb, "keys")) return reply_with_strings(context, kw_followed_list(arena), 0);
+    if (kw_text_is(verb, "abandon")) {
+        kw_small_keys_abandon();
+        return rm.ReplyWithSimpleString(context, "OK");
+    }
     if (args.count <= SLOT || args.items[PEER].length != RM_NODE_ID_LENGTH ||
         !kw_text_to_number(args.items[SLOT], KW_SLOTS - 1, &slot))
         return rm.ReplyWithError(context, "ERR syntax error");
     if (kw_text_is(verb, "discard")) {
         kw_transfer_forget(args.items[PEER]);
+        bool is_done = true;
         for (size_t i = SLOT; i < args.count && kw_text_to_number(args.items[i], KW_SLOTS - 1, &slot); i++)
-            discard(context, arena, (int)slot);
-        return rm.ReplyWithSimpleString(context, "OK");
+            is_done &= discard(context, arena, (int)slot);
+        return rm.ReplyWithLongLong(context, is_done);
     }
     if (kw_text_is(verb, "start")) return start(context, args, (int)slot);
     if (kw_text_is(verb, "send") && args.count == READS_AHEAD + 1) return send(context, arena, args, (int)slot);
-    if (!kw_text_is(verb, "apply") || args.count != ACK + 1) return rm.ReplyWithError(context, "ERR syntax error");
+    if (!kw_text_is(verb, "apply") || args.count != ACK + 1) return run_small(context, &part, args, (int)slot);
     applying.slot = (int)slot;
     applying.is_foreign = kw_text_is(args.items[MODE], "foreign");
-    if (kw_transfer_is_first(args.items[PEER], args.items[ACK])) discard(context, arena, (int)slot);
+    /* The leader repeats a first round until the copies of an earlier attempt are gone. */
+    bool must_wait = kw_transfer_is_first(args.items[PEER], args.items[ACK]) && !discard(context, arena, (int)slot);
     uint64_t began_us = kw_server_clock_us();
     rm.ReplyWithArray(context, 2);
-    (void)kw_transfer_apply(context, args.items[PEER], args.items[ACK], apply_entry);
+    (void)kw_transfer_apply(context, args.items[PEER], must_wait ? KW_TEXT("") : args.items[ACK], apply_entry);
     return rm.ReplyWithLongLong(context, (long long)(kw_server_clock_us() - began_us));
 }
 

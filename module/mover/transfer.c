@@ -206,6 +206,11 @@ int kw_transfer_apply(rm_context *context, kw_text node, kw_text id, kw_apply_fn
     return result;
 }
 
+bool kw_transfer_is_applied(kw_text node, kw_text id) {
+    const source_state *source = kw_table_get(&sources, node);
+    return source && id.length == ID_LENGTH && kw_text_equals(id_in(contents(source->ack)), id);
+}
+
 void kw_transfer_forget(kw_text node) {
     for (size_t i = 0; i < sources.capacity; i++) {
         source_state *source = (source_state *)(void *)sources.cells[i];

@@ -60,5 +60,7 @@ bool kw_transfer_is_first(kw_text source, kw_text id);
 /* Applies the round if it has arrived and is the next one. Replies with the acknowledgment, or with a whole value's
  * error. */
 int kw_transfer_apply(rm_context *context, kw_text source, kw_text id, kw_apply_fn *apply);
+/* Returns true if this is the last round that was applied. The copies are then as the source knew them at that time. */
+bool kw_transfer_is_applied(kw_text source, kw_text id);
 /* Makes a source start over, or all of them if `node` is empty. Call it when copies have changed without an event. */
 void kw_transfer_forget(kw_text node);

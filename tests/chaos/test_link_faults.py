@@ -43,6 +43,7 @@ Space = collections.namedtuple("Space", "database prefixes")
 TAGGED, FAMILY, NUMBERED = Space(0, ("{a}", "{a}", "{b}")), Space(0, ("app:1:", "app:1:", "app:2:")), Space(3, ("", "app:1:"))
 SPACES = (TAGGED, FAMILY, NUMBERED, Space(2, ("{a}", "app:1:")))
 LARGE_SIZE = 2000  # elements, which is enough for a migration and a family change to copy a key in parts
+CROWD = 500  # keys, which is enough for a migration to copy the small keys of their slot before it opens
 LARGE_KINDS = dict(zip(large_keys.TYPES, ("sorted-set", "set", "hash", "list", "string", "stream")))
 
 GENERIC_SCRIPT = "return redis.pcall(unpack(ARGV))"
@@ -372,6 +373,7 @@ class LinkFaults(unittest.TestCase):
             c.ok("FLUSHALL")
         for writer in self.writers:
             writer.refill(self.catalog.kinds)
+        self.writers[0].send(NUMBERED.database, [("SET", "x:w0:crowd:%d" % n, n) for n in range(CROWD)])
         self.refill_large()
         self.expected_data()
 
@@ -391,7 +393,7 @@ class LinkFaults(unittest.TestCase):
         slots = sorted({slot_of(tag), *self.rng.sample(used, self.rng.randint(0, min(len(used), 10)))})
         self.note("Migrating %s from %s to %s%s" % (slots, source.addr, target.addr, " atomically" * is_atomic))
         request = ("RESHARD", "SLOTS", ",".join(map(str, slots)), "FROM", source.id, "TO", target.id, *["ATOMIC"] * is_atomic)
-        parts = target.calls("kw.parts")
+        parts, renames = target.calls("kw.parts"), target.calls("rename")
         faults.start(pauses=False)  # the request must get its reply
         self.meta.leader().keyway(*request)
         faults.start(pauses=True)
@@ -400,6 +402,7 @@ class LinkFaults(unittest.TestCase):
         self.assertEqual([slot for slot in slots if owners[slot] is not target], [], "these slots have not moved")
         self.operations["atomic migration" if is_atomic and b"fallback=" not in record else "migration key by key"] += 1
         self.operations["part of a large key"] += target.calls("kw.parts") - parts
+        self.operations["batch of renamed copies"] += target.calls("rename") - renames >= 100
 
     def change_family(self, faults, _):
         """Repeats the change as an operator would, for as long as its error says so."""
@@ -468,6 +471,7 @@ class LinkFaults(unittest.TestCase):
         fired = link_faults.injected(self.meta)
         gaps = ["the fault " + kind for kind in link_faults.KINDS if not fired[kind]]
         wanted = ["part of a large key"] + ["atomic migration"] * harness.has_atomic_migration()
+        wanted += ["batch of renamed copies"] * ("valkey_version" not in self.plain.info("server"))
         gaps += ["one " + name for name in wanted if not self.operations[name]]
         return gaps + ["a successful " + name.upper() for name in self.catalog.specs if not self.succeeded[name]]
 

@@ -5,6 +5,7 @@
 local backup = ARGV[2]
 redis.pcall('KW.CREATE', backup)
 if redis.pcall('HGET', backup, backup) == 'locked' then
+  redis.pcall('KW.PARTS', 'ABANDON')
   return redis.call('HGETALL', backup)
 end
 redis.pcall('HDEL', backup, 'keyway:{}')

@@ -6,7 +6,8 @@
 --   keyway:fence:{TAG}   The backup, a hash in the window's first slot. A key's field is "?" while the source has the
 --                        key, and then "EXPIRETIME DUMP", or "EXPIRETIME COPY" for a key that was copied in parts. If the
 --                        target has no replica, only "EXPIRETIME" remains, and nothing for a key without one. The field
---                        with the backup's own name is "locked" or "".
+--                        with the backup's own name is "locked" or "". A batch of small keys that were copied in advance has
+--                        one field instead, with a RESP array of the names that would be "?".
 --
 -- A node above maxmemory lets a script write once it has run a deleting command, even if that deleted nothing. Scripts
 -- therefore first delete the field "keyway:{}", which never exists.

@@ -24,11 +24,22 @@ return with_marker('mute', function()
     end
   end
 
+  local function unlink_all(list)
+    local position = list:find('\n', 1, true) + 1
+    while position <= #list do
+      local length, first = list:match('^%$(%d+)\r\n()', position)
+      redis.call('UNLINK', list:sub(first, first + length - 1))
+      position = first + length + 2
+    end
+  end
+
   for i = 2, #ARGV, 2 do
     local key, value = ARGV[i], ARGV[i + 1]
     local expires_at, copy = value:match('^%-?%d+'), value:match('^%S+ (keyway:{.*)')
     if value == '?' then
       redis.call('UNLINK', key)
+    elseif value:sub(1, 1) == '*' then
+      unlink_all(value)
     elseif copy then
       install(copy, key, expires_at)
     elseif redis.call('EXISTS', key) == 1 then

@@ -2,6 +2,7 @@
 --
 -- The mode is "follow" while clients use the keys, or "foreign" if the target does not import the slot yet. It is "lock" to
 -- lock them, "finish" while they are locked, and "commit" to delete them if the acknowledged part has made their copies equal.
+-- "stage" is "follow" before the slot opens, and includes the small keys if the slot has `crowded_keys` or more.
 --
 -- Returns a status, the ID of the part, the costs of its new elements and of its changes in bytes, the bytes that are copied
 -- so far, and the microseconds that the part took. The status is:
@@ -18,6 +19,7 @@
 local backup, target, mode, slot, tag, ack = unpack(ARGV, 2, 7)
 local large_bytes, max_inspected, part_bytes = tonumber(ARGV[8]), ARGV[9], ARGV[10]
 local reads_ahead = ARGV[11] -- 1 while the target applies the part after `ack`
+local crowded_keys = tonumber(ARGV[12])
 local KEYS_MAX = 64
 local prefix = 'keyway:{' .. tag .. '}'
 local lock_hash = prefix .. 'batch'
@@ -59,8 +61,11 @@ local function commit()
 end
 
 local reply = redis.call('KW.PARTS', 'SEND', target, slot, mode, ack, part_bytes, reads_ahead)
-if reply[1] == 'lost' and (mode == 'follow' or mode == 'foreign') then
+if reply[1] == 'lost' and (mode == 'follow' or mode == 'foreign' or mode == 'stage') then
   redis.call('KW.PARTS', 'START', target, slot, ARGV[8], unpack(find_large_keys()))
+  if mode == 'stage' and redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot) >= crowded_keys then
+    redis.call('KW.PARTS', 'SMALL', target, slot)
+  end
   reply = redis.call('KW.PARTS', 'SEND', target, slot, mode, '', part_bytes, 0)
 end
 if reply[1] == 'more' or reply[1] == 'ready' then

@@ -2,7 +2,8 @@
  * Deterministic simulation of a slot migration between two small shards, with lost messages and crashes of the leader
  * and the primaries. Clients delete keys, and wait for the replica as `durable` does. At all times, each key must be
  * served as its last acknowledged write left it, or its clients must wait. At the end, each key must be on
- * exactly one shard and no slot may be open.
+ * exactly one shard and no slot may be open. Half of the windows copy their small keys before they open. Clients also
+ * overwrite keys, and keys expire even while they are locked, so some copies are outdated.
  *
  *   test_migration_plan SEED          traces one run
  *   test_migration_plan FIRST-LAST    lists the seeds that fail
@@ -40,6 +41,8 @@ enum spare { NONE, SENT, UNSENT };
 struct node_state {
     bool has[KEYS], locked[KEYS];
     enum spare spare[KEYS];
+    int value[KEYS], spare_value[KEYS];
+    int hidden[KEYS]; /* the value of the target's copy, or 0 */
     bool has_batch;
     bool owns[SLOTS], open[SLOTS]; /* open: importing or migrating */
 };
@@ -56,11 +59,18 @@ static struct world {
     struct kw_migration_progress progress;
     struct kw_slot_set fit;
     enum kw_migration_action late; /* sent by a dead leader; takes effect during the quiet period */
+    bool late_renames;             /* its `has_small_copies` */
     struct node_state begun;       /* the source as BEGIN saw it */
     bool batch[KEYS];              /* as LOCK returned it */
     bool replicates_marks;         /* as Valkey does */
     bool deleted[KEYS];
-    int faults, failing; /* failing: the shard being failed over, or -1 */
+    int value[KEYS];
+    bool is_staged;
+    /* In the modules' memory, which a promoted replica lacks. */
+    bool is_current[KEYS], can_commit; /* on the source */
+    bool has_ack;                      /* on the target */
+    bool installed[KEYS];              /* as INSTALL returned it */
+    int faults, failing;               /* failing: the shard being failed over, or -1 */
     bool verbose;
     const char *failure;
 } world;
@@ -89,6 +99,7 @@ static struct node_state *primary_of(int shard) {
 static void recover_spares(void) {
     for (int key = 0; key < KEYS; key++) {
         if (world.begun.spare[key] != NONE) primary_of(TARGET)->has[key] = world.begun.spare[key] == SENT;
+        if (world.begun.spare[key] == SENT) primary_of(TARGET)->value[key] = world.begun.spare_value[key];
     }
 }
 
@@ -106,6 +117,7 @@ static int lock_keys(void) {
     int count = 0;
     for (int key = 0; key < KEYS; key++) {
         world.batch[key] = count < BATCH && in_window(key) && source->has[key];
+        if (world.progress.has_small_copies) world.batch[key] &= world.is_current[key];
         if (!world.batch[key]) continue;
         count++;
         source->has_batch = source->locked[key] = true;
@@ -120,9 +132,54 @@ static void send_keys(bool complete) {
     for (int key = 0; key < KEYS; key++) {
         if (!world.batch[key] || !source->has[key]) continue;
         if (complete || pick(2)) primary_of(TARGET)->has[key] = true;
+        primary_of(TARGET)->value[key] = source->spare_value[key] = source->value[key];
         if (complete) source->spare[key] = SENT;
         source->has[key] = !complete;
     }
+}
+
+/* Returns true if every key has a copy. A target that has lost the session makes the source start over. */
+static bool copy_small_keys(void) {
+    int count = 0;
+    if (!world.has_ack) memset(world.is_current, 0, sizeof(world.is_current));
+    world.has_ack = true;
+    for (int key = 0; key < KEYS && count < BATCH; key++) {
+        if (!in_window(key) || !primary_of(SOURCE)->has[key] || world.is_current[key]) continue;
+        primary_of(TARGET)->hidden[key] = primary_of(SOURCE)->value[key];
+        world.is_current[key] = true;
+        count++;
+    }
+    return count < BATCH;
+}
+
+static void install_copies(void) {
+    struct node_state *target = primary_of(TARGET);
+    for (int key = 0; key < KEYS; key++) {
+        world.installed[key] = world.batch[key] && world.has_ack && target->hidden[key];
+        if (!world.installed[key]) continue;
+        target->has[key] = true;
+        target->value[key] = target->hidden[key];
+        target->hidden[key] = 0;
+    }
+}
+
+/* If `complete` is false, the target does not learn which keys have stayed. */
+static void commit_copies(bool complete) {
+    for (int key = 0; key < KEYS && world.can_commit; key++) {
+        if (!world.batch[key]) continue;
+        if (world.installed[key] && world.is_current[key]) {
+            primary_of(SOURCE)->has[key] = false;
+            primary_of(SOURCE)->spare[key] = NONE;
+        } else if (complete) {
+            primary_of(TARGET)->has[key] = false;
+        }
+        world.is_current[key] = false;
+    }
+    world.can_commit = false;
+}
+
+static void send_batch(bool complete) {
+    (world.progress.has_small_copies ? commit_copies : send_keys)(complete);
 }
 
 static bool is_source_empty(void) {
@@ -159,7 +216,17 @@ static struct kw_migration_progress perform(enum kw_migration_action action) {
         }
         after.measured = true;
         break;
+    case KW_MIGRATION_STAGE:
+        after.staged = true;
+        after.copy = KW_COPY_RUNNING;
+        break;
+    case KW_MIGRATION_COPY:
+        kw_migration_advance_copy(&after, action, copy_small_keys() ? KW_COPY_READY : KW_COPY_RUNNING);
+        break;
+    case KW_MIGRATION_UNSTAGE: after.unstaged = true; break;
     case KW_MIGRATION_BEGIN:
+        after.has_small_copies = world.is_staged;
+        world.can_commit = false;
         world.begun = *source;
         if (source->has_batch) after.batch = KW_BATCH_SENT;
         break;
@@ -169,10 +236,14 @@ static struct kw_migration_progress perform(enum kw_migration_action action) {
         open_window(TARGET, true);
         break;
     case KW_MIGRATION_LOCK:
-        after.empty = lock_keys() == 0;
-        if (after.empty) after.batch = KW_BATCH_NONE;
+        world.can_commit = lock_keys() > 0;
+        if (world.can_commit) break;
+        after.batch = KW_BATCH_NONE;
+        after.empty = !after.has_small_copies;
+        after.has_small_copies = false;
         break;
-    case KW_MIGRATION_SEND: send_keys(true); break;
+    case KW_MIGRATION_INSTALL: install_copies(); break;
+    case KW_MIGRATION_SEND: send_batch(true); break;
     case KW_MIGRATION_FORGET: memset(source->spare, 0, sizeof(source->spare)); break;
     case KW_MIGRATION_UNLOCK:
         memset(source->locked, 0, sizeof(source->locked));
@@ -221,7 +292,10 @@ static int server_of(int key) {
 static void check_invariants(void) {
     for (int key = 0; key < KEYS && !world.failure; key++) {
         int shard = server_of(key);
-        if (shard < 0 || primary_of(shard)->has[key] != world.deleted[key]) continue;
+        if (shard < 0) continue;
+        if (primary_of(shard)->has[key] && primary_of(shard)->value[key] != world.value[key])
+            world.failure = "a key has an old value";
+        if (primary_of(shard)->has[key] != world.deleted[key]) continue;
         world.failure = world.deleted[key] ? "a deleted key has returned" : "a key is missing";
         trace("wrong: key", key);
     }
@@ -268,6 +342,8 @@ static void promote(int shard) {
     trace("is replaced: shard", shard);
     one->now = one->copy;
     one->dead_ms = 0;
+    if (shard == TARGET) world.has_ack = false;
+    if (shard == SOURCE) memset(world.is_current, 0, sizeof(world.is_current));
     world.failing = -1;
     if (!world.replicates_marks) memset(one->now.open, 0, sizeof(one->now.open));
     if (!world.replicates_marks && shard == SOURCE && world.op.step == KW_MIGRATION_OPEN) open_window(SOURCE, true);
@@ -280,6 +356,7 @@ static void promote(int shard) {
 static void kill_leader(enum kw_migration_action current) {
     trace("the leader dies in step", (int)current);
     if (pick(2)) world.late = current;
+    world.late_renames = world.progress.has_small_copies;
     reset_progress();
 }
 
@@ -291,6 +368,9 @@ static void commit(enum kw_migration_action action, const char *why) {
         kw_migration_op_finish(&world.op, why);
     } else if (world.op.step == KW_MIGRATION_READY) {
         world.op.window = world.fit;
+        world.is_staged = pick(2);
+        kw_migration_op_transition(&world.op, world.is_staged ? KW_MIGRATION_STAGING : KW_MIGRATION_OPEN);
+    } else if (world.op.step == KW_MIGRATION_STAGING) {
         kw_migration_op_transition(&world.op, KW_MIGRATION_OPEN);
     } else if (world.op.step == KW_MIGRATION_OPEN) {
         kw_migration_op_transition(&world.op, KW_MIGRATION_CLAIM);
@@ -313,7 +393,7 @@ static void inject_fault(enum kw_migration_action current) {
         reset_progress();
         break;
     default:
-        if (current == KW_MIGRATION_SEND) send_keys(false);
+        if (current == KW_MIGRATION_SEND) send_batch(false);
         reset_progress();
         break;
     }
@@ -322,7 +402,9 @@ static void inject_fault(enum kw_migration_action current) {
 static void act(const struct kw_migration_next *next) {
     if (next->action == KW_MIGRATION_WAIT) {
         if (world.late && world.failing < 0 && pick(3) == 0) {
+            world.progress.has_small_copies = world.late_renames;
             if (world.late < KW_MIGRATION_RECORD) (void)perform(world.late);
+            world.progress.has_small_copies = false;
             world.late = KW_MIGRATION_WAIT;
         }
         return;
@@ -337,14 +419,17 @@ static void act(const struct kw_migration_next *next) {
     }
 }
 
-/* Deletes a random key on whichever shard serves it, as a client would. */
-static void delete_one(void) {
+/* Deletes or overwrites a random key on whichever shard serves it. A lock does not keep a key from expiring. */
+static void change_one(bool deletes) {
     int key = (int)pick(KEYS);
     int shard = server_of(key);
-    if (shard < 0) return;
-    primary_of(shard)->has[key] = false;
+    if (deletes && !world.shards[SOURCE].dead_ms && primary_of(SOURCE)->has[key]) shard = SOURCE;
+    if (shard < 0 || world.deleted[key]) return;
+    primary_of(shard)->has[key] = !deletes;
+    primary_of(shard)->value[key] = ++world.value[key];
     copy(shard);
-    world.deleted[key] = true;
+    world.deleted[key] = deletes;
+    if (shard == SOURCE) world.is_current[key] = false;
 }
 
 static void step(void) {
@@ -364,7 +449,8 @@ static void step(void) {
     };
     kw_migration_plan(&next, &seen);
     act(&next);
-    if (pick(30) == 0) delete_one();
+    if (pick(15) == 0) change_one(pick(2));
+    if (pick(30) == 0) primary_of(TARGET)->hidden[pick(KEYS)] = 0; /* it expires, or is evicted */
     check_invariants();
 }
 
@@ -373,7 +459,10 @@ static const char *run_seed(uint64_t seed, bool verbose) {
     world.verbose = verbose;
     world.faults = (int)pick(8);
     world.replicates_marks = pick(2);
-    for (int key = 0; key < KEYS; key++) primary_of(SOURCE)->has[key] = true;
+    for (int key = 0; key < KEYS; key++) {
+        primary_of(SOURCE)->has[key] = true;
+        primary_of(SOURCE)->value[key] = world.value[key] = 1;
+    }
     for (int slot = 0; slot < SLOTS; slot++) primary_of(SOURCE)->owns[slot] = true;
     copy(SOURCE);
     struct kw_migration_transfer *leg = kw_migration_op_add(&world.op, ID_A, ID_B);
