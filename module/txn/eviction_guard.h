@@ -3,7 +3,7 @@
  * key.
  *
  * The guard pins these keys, so that LRU and LFU choose them last. One oversized write can still evict them. The guard
- * therefore keeps a backup of each in the module's memory, and restores it before the next step that writes.
+ * therefore keeps a backup of each in the module's memory, and restores it before the next step.
  *
  * It reaches the server only through kw_step_server, so the simulator runs it too. Main thread only.
  */

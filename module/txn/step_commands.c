@@ -502,10 +502,15 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     if (!paused && kw_fenced) return kw_fence_unleased_command(context, argv, argc);
     KW_MODULE_ASSERT(!current.context);
     current.context = context;
-    current.may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic() && !kw_text_is(args[0], "kw.step_ro");
+    current.may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic();
     kw_stable_slots_expire();
-    /* A step that only reads can do without an evicted lock, because the keys under it are gone. */
-    if (current.may_replicate) kw_guard_restore(&guard);
+    /*
+     * Without its lock, the step that reads a part of a large value would report that the transaction has finished. A
+     * read-only script holds no lock, and the keys under an evicted one are gone.
+     */
+    bool is_read_only = kw_text_is(args[0], "kw.step_ro");
+    if (current.may_replicate && !(is_read_only && in_script)) kw_guard_restore(&guard);
+    if (is_read_only) current.may_replicate = false;
     if (paused)
         set_paused(kw_step_resume(paused, (kw_list){args + 2, (size_t)argc - 2}));
     else if (kw_catalog_load())

@@ -4,8 +4,9 @@ import threading
 
 import pytest
 
-from harness import ReplyError, Worker, wait_until
+from harness import ReplyError, Worker, slot_of, wait_until
 from held_transactions import ENTER_AND_CALL, PARTICIPANT, FaultTest, has_locks, has_record, multi
+from module_steps import pack, request
 
 
 def evictions(node):
@@ -97,6 +98,19 @@ class FullCache(FaultTest):
             self.thaw(self.home)
             self.assertNoErrors([reply()])
             self.assertEqual(self.values(), [b"70", None], name)
+
+    def test_read_only_step_finds_an_evicted_lock(self):
+        """GONE would make the coordinator drop the rest of a committed transaction."""
+        self.make_cache(self.participant)
+        commands = [
+            ("KW.STEP", pack(*request("lock", keys=[self.b]))),
+            ("CONFIG", "SET", "maxmemory", 1),
+            ("KW.STEP_RO", pack(*request("read-part", "", keys=[self.b]))),
+            ("CONFIG", "SET", "maxmemory", "1gb"),
+            ("KW.STEP", pack(*request("release", slots=[slot_of(self.b)]))),
+        ]
+        with self.participant.client() as c:
+            self.assertIn(b"value was evicted", c.pipeline(commands)[2])
 
     def test_keys_go_before_their_lock(self):
         """A random policy evicts the lock before some of its keys. A replica must not have them without it."""
