@@ -67,12 +67,25 @@ static bool on_discarded(struct kw_migration *mig, const redisReply *reply) {
     return kw_migration_check_reply(mig, reply);
 }
 
-void kw_parts_delete_copies(struct kw_migration *mig) {
+static void send_discard(struct kw_migration *mig, kw_migration_reply_fn *on_reply) {
     if (!kw_migration_probe(mig, &mig->to)->info.has_module) return;
     struct kw_node_command call = kw_migration_script(mig, &mig->to, kw_lua_migration_parts, 0);
     kw_node_command_words(&call, "DISCARD %s", mig->from.id);
     kw_migration_append_slots(&call, &mig->op.window);
-    kw_migration_send_call(mig, &mig->to, &call, on_discarded);
+    kw_migration_send_call(mig, &mig->to, &call, on_reply);
+}
+
+void kw_parts_delete_copies(struct kw_migration *mig) {
+    send_discard(mig, on_discarded);
+}
+
+/*
+ * After a failover or a change of the leader, MIGRATE sends a whole slot of which the target already has copies. If
+ * both did not fit, the slot would stay open forever. Each call deletes at least as many copies as a batch has keys,
+ * and the next batch makes up for one that fails. Only a slot with a window of its own has copies of small keys.
+ */
+void kw_parts_make_room(struct kw_migration *mig) {
+    if (kw_slot_set_count(&mig->op.window) == 1) send_discard(mig, kw_migration_ignore_error);
 }
 
 /* The source may be down. It stops following by itself. */

@@ -284,6 +284,7 @@ void kw_migration_lock_batch(struct kw_migration *mig) {
         slot = kw_slot_set_next(&mig->op.window, slot + 1);
     }
     kw_migration_send_call(mig, &mig->from, &call, on_locked);
+    kw_parts_make_room(mig);
 }
 
 void kw_migration_unlock_batch(struct kw_migration *mig) {

@@ -304,3 +304,5 @@ void kw_parts_discard(struct kw_migration *mig);
 void kw_parts_send(struct kw_migration *mig);
 /* Deletes what interrupted copies have left in the window. Clears `confirmed` if that takes another call. */
 void kw_parts_delete_copies(struct kw_migration *mig);
+/* Deletes some of those before a batch of MIGRATE. No copy may be in use, and no earlier batch may be locked. */
+void kw_parts_make_room(struct kw_migration *mig);

@@ -80,6 +80,12 @@ class Moving(Base):
         self.finish(write)
         self.assert_renamed(4 * KEYS)
 
+    def test_the_source_is_out_of_memory(self):
+        self.source("CONFIG", "SET", "maxmemory", 1)
+        self.start()
+        self.finish(lambda: time.sleep(0.01))
+        self.assert_renamed(KEYS)
+
     def test_clients_see_only_their_own_events(self):
         self.c.ok("CONFIG", "SET", "notify-keyspace-events", "KAn")
         listener = self.client()
@@ -167,6 +173,22 @@ class Interruptions(Base):
             promoted = self.fail_over(self.target)
         self.finish()
         self.assertEqual(promoted.calls("rename"), 0)
+
+    def interrupt_with_room_for_one_copy(self, fault):
+        """The free memory is 1.5 times the slot, because the replication backlog also grows by its size."""
+        self.both(*(("SET", name(i), self.rng.randbytes(6000)) for i in range(KEYS)))
+        with reserved(self.source):
+            self.start()
+            self.wait_open()
+            self.target("CONFIG", "SET", "maxmemory", int(self.target.info("memory")["used_memory"]) + KEYS * 9000)
+            fault()
+        self.finish(lambda: time.sleep(0.01))
+
+    def test_copies_that_a_new_leader_ignores_make_room(self):
+        self.interrupt_with_room_for_one_copy(self.restart_leader)
+
+    def test_outdated_copies_make_room(self):
+        self.interrupt_with_room_for_one_copy(lambda: self.both(*(("SETRANGE", name(i), 0, "new") for i in range(KEYS))))
 
     def test_a_flush_between_batches(self):
         self.stop_after_install()
