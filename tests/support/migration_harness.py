@@ -5,6 +5,10 @@ import threading
 
 import harness
 
+# With the default settings, a slot with this many keys moves with MIGRATE. From 5,000 keys, a Redis target gets hidden
+# copies first, so it has keys before the slot opens.
+UNCROWDED_KEYS = 4800
+
 
 def set_gossip(nodes, on):
     """Without it, the nodes send no pings and miss broadcasts. Their replication and their leases still work."""

@@ -15,7 +15,7 @@ import pytest
 import harness
 from harness import Cluster, Proxy, Worker, lock_hash, newer_server, slot_of, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
-from migration_harness import set_gossip
+from migration_harness import UNCROWDED_KEYS, set_gossip
 from notifications import Subscriber
 from stale_claims import capture_heartbeat, deliver
 
@@ -853,10 +853,10 @@ class OnRedis(Contents, AtomicTest):
         self.assert_fell_back("atomic migration failed repeatedly")
         self.assert_idle(self.source, self.target)
 
-    def test_successor_keeps_keys_that_return_individually(self):
+    def kill_target_while_keys_return(self, count, arrival_command):
         """A promoted replica deletes the keys of its primary's last job, unless it owns their slots."""
         self.start()
-        self.names += ["%s:more:%d" % (self.tag, i) for i in range(5000)]
+        self.names += ["%s:more:%d" % (self.tag, i) for i in range(count)]
         self.c.ok("MSET", *(arg for name in self.names for arg in (name, name)))
         self.begin()
         self.finish()
@@ -866,9 +866,22 @@ class OnRedis(Contents, AtomicTest):
         self.target("ACL", "SETUSER", self.target.user, "-cluster|migration")
         self.meta.leader()("CONFIG", "SET", "move-share", 1)
         self.begin()
-        wait_until(lambda: self.key_count(replica) > 600, 60, "more than one batch to arrive")
+        wait_until(lambda: replica.calls(arrival_command) > 600, 60, "more than one batch to arrive")
         self.target.kill()
         self.meta.leader()("CONFIG", "SET", "move-share", 100)
+
+    def test_successor_keeps_keys_that_return_individually(self):
+        self.kill_target_while_keys_return(UNCROWDED_KEYS, "restore-asking")
+        self.finish()
+
+    def test_successor_keeps_keys_that_return_as_renamed_copies(self):
+        self.kill_target_while_keys_return(5000, "rename")
+        self.finish()
+
+    def test_successor_gets_new_copies_once_its_former_primary_has_rejoined(self):
+        self.kill_target_while_keys_return(5000, "restore")
+        wait_until(lambda: "has not rejoined" in self.detail(), 30, "the migration to wait")
+        self.target.start()
         self.finish()
 
     def test_whole_shard_moves_to_an_empty_one(self):

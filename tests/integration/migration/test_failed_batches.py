@@ -11,7 +11,7 @@ import harness
 import link_faults
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
-from migration_harness import reserved, set_gossip
+from migration_harness import UNCROWDED_KEYS, reserved, set_gossip
 from notifications import Subscriber
 
 
@@ -53,12 +53,13 @@ class FailedBatches(harness.ProxyTest):
     def arrived(self):
         return self.target("CLUSTER", "COUNTKEYSINSLOT", self.slot)
 
-    def start_slowly(self, tag, count=5000, share=1):
-        self.prepare(tag, count)
+    def start_slowly(self, tag, share=1):
+        self.prepare(tag, UNCROWDED_KEYS)
         self.addCleanup(lambda: self.meta.leader()("CONFIG", "SET", "move-share", 80))
         self.meta.leader()("CONFIG", "SET", "move-share", share)
         self.start()
         wait_until(self.arrived, 30, "the first keys")
+        self.assertTrue(self.source.calls("migrate"), "the keys are hidden copies")
 
     def hurry(self):
         self.meta.leader()("CONFIG", "SET", "move-share", 100)
@@ -150,7 +151,7 @@ class FailedBatches(harness.ProxyTest):
 
     @pytest.mark.timing  # the replica must stay in the in-sync set
     def test_the_source_fails_over_before_it_has_replicated_a_batch(self):
-        self.start_slowly("unreplicated", 20000, 10)
+        self.start_slowly("unreplicated", share=10)
         (replica,) = self.cluster.replicas_of(self.source)
         allow, replica_id = self.deny(replica, "migrate"), replica.id
         self.addCleanup(replica.thaw)

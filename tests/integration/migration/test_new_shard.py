@@ -11,8 +11,9 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
+from migration_harness import UNCROWDED_KEYS
 
-KEYS = ["{a}%d" % i for i in range(5000)]
+KEYS = ["{a}%d" % i for i in range(UNCROWDED_KEYS)]
 MEET = 2  # a type of message on the cluster bus
 
 
