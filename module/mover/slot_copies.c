@@ -218,7 +218,9 @@ static int lock_batch(rm_context *context, kw_part *part, kw_list args, int slot
 /* A promoted replica, or a restarted node, may have an older copy than the one that the source has sent last. */
 static int install_batch(rm_context *context, kw_part *part, kw_list args, int slot) {
     kw_list names = kw_reply_strings(part->arena, args.items[NAMES]);
-    kw_text installed = {memset(kw_arena_alloc(part->arena, names.count + 1), '0', names.count), names.count};
+    char *none = kw_arena_alloc(part->arena, names.count + 1);
+    for (size_t i = 0; i < names.count; i++) none[i] = '0';
+    kw_text installed = {none, names.count};
     if (kw_transfer_is_applied(args.items[PEER], args.items[ROUND_ID]))
         installed = kw_small_keys_install(context, part, slot, names);
     return rm.ReplyWithStringBuffer(context, installed.bytes, installed.length);

@@ -288,7 +288,9 @@ bool kw_guard_on_eviction(kw_guard *guard, kw_text name) {
 /* The write starts a new backup. */
 static void restore_key(kw_guard *guard, kw_arena *arena, kw_text name) {
     const kw_step_server *server = guard->server;
-    kw_list pairs = replay_log(*find_link(guard, name), arena);
+    const kw_backup *backup = *find_link(guard, name);
+    if (!backup) return;
+    kw_list pairs = replay_log(backup, arena);
     kw_guard_on_removal(guard, name);
     bool has_slot = !kw_reply_is_error(server->call(arena, LIST(TEXT("MEMORY"), TEXT("USAGE"), name), KW_CALL_READ));
     if (!has_slot || pairs.count == 0) return;

@@ -43,7 +43,7 @@ kw_text kw_merged_advance_time(kw_hop *h, kw_text reply) {
     if (parts.count != 2 || !kw_text_to_number(parts.items[0], UINT32_MAX, &seconds) ||
         !kw_text_to_number(parts.items[1], US_PER_SECOND, &microseconds))
         return reply;
-    long long time_us = (long long)(seconds * US_PER_SECOND + microseconds);
+    long long time_us = (long long)seconds * US_PER_SECOND + (long long)microseconds;
     if (time_us < h->merged.min_time_us) time_us = h->merged.min_time_us;
     h->merged.time_us = time_us;
     kw_buffer advanced = {.arena = arena};
