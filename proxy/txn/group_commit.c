@@ -62,8 +62,10 @@ static struct kw_txn_batch sum_of(struct kw_txn_batch batch, const struct kw_txn
     batch.newest_us = MAX(batch.newest_us, other->newest_us);
     /* The predictions may have improved while `other` was queued. */
     const struct kw_queued_txn *queued = other->first;
-    for (size_t i = 0; i < other->count; i++, queued = queued->next)
+    for (size_t i = 0; i < other->count; i++, queued = queued->next) {
+        KW_ASSERT(queued);
         batch.reply_bytes += kw_txn_reply_size_predict(queued->shape);
+    }
     return batch;
 }
 
