@@ -252,11 +252,11 @@ class Large(QueueTest):
 
     @pytest.mark.long
     def test_a_queue_that_cannot_be_followed_gets_a_warning_with_a_command_that_works(self):
-        for _ in range(30):
-            self.c.ok("LPUSH", "bull:video:completed", *["x" * 100000] * 10)
-        self.c.ok("LPUSH", "bull:video:completed", *["y" * 200] * 300)
+        """SPOP does not name the member that it removes, so it restarts the copy."""
+        for batch in range(30):
+            self.c.ok("SADD", "bull:video:stalled", *("%d:%d:%s" % (batch, n, "x" * 10000) for n in range(100)))
         self.jobs("bull:video")
-        self.repeat(lambda n: [("LSET", "bull:video:completed", 0, n)], 1)
+        self.repeat(lambda n: [("EVAL", "redis.call('SADD', KEYS[1], redis.call('SPOP', KEYS[1]))", 1, "bull:video:stalled")], 1)
         wait_until(lambda: "The job queue bull:video:* spans" in self.status(), LEARN_S, "the warning")
         (command,) = re.findall(r"`keyway-cli (families learn .*?)`", self.status())
         self.assertEqual(self.advice()["bull:video:*"]["fix"], "keyway-cli " + command)
