@@ -136,13 +136,25 @@ void kw_call_note_use(kw_hop *h, const kw_call *call, kw_key *key, kw_text reply
     key->length = kw_reply_head(reply).integer;
 }
 
+/*
+ * A call differs from the recorded one if a family change has renamed its key. The nodes switch to the new names one
+ * after another. A script can write on a node that has switched, and then hop to one that is still frozen and gives
+ * that call the old name. It must wait for the key instead of failing halfway. A script without locks starts over.
+ */
+static void handle_mismatch(kw_hop *h, const kw_call *call) {
+    bool is_renamed = call->keys.count && h->step->server->features.is_blocked(call->keys.items[0], true);
+    if (is_renamed && !h->is_watched) {
+        kw_journal_suspend(h, kw_hop_key(h, call->keys.items[0]));
+        return;
+    }
+    if (is_renamed) kw_hop_refuse(h, "PAUSED");
+    kw_journal_fail(h, TEXT("-ERR The script made different calls when it was resumed on another shard. A "
+                            "cross-slot script must be deterministic.\r\n"));
+}
+
 static kw_text replay(kw_hop *h, const kw_call *call, const kw_entry *entry) {
     if (entry->tag != h->journal.fingerprint) {
-        /* Without locks, a key can get a new name between two hops. */
-        if (h->is_watched && call->keys.count && h->step->server->features.is_blocked(call->keys.items[0], true))
-            kw_hop_refuse(h, "PAUSED");
-        kw_journal_fail(h, TEXT("-ERR The script made different calls when it was resumed on another shard. A "
-                                "cross-slot script must be deterministic.\r\n"));
+        handle_mismatch(h, call);
         return KW_SUSPENDED;
     }
     for (size_t i = 0; i < call->keys.count; i++)

@@ -141,3 +141,24 @@ class ResentCommands(MovesTest):
         self.assertIn("canceled", str(change.finish()))
         wait_until(lambda: self.phase() == "", 30, "the change to end")
         self.assertEqual(self.families(), [])
+
+
+class UnevenSwitch(MovesTest):
+    def test_script_waits_for_a_node_that_still_has_the_old_names(self):
+        """The family {app}:* is being deleted. One node has switched to the new names, and the other is still frozen."""
+        frozen = self.cluster.owner(harness.slot_of("app"))
+
+        def name_on(is_frozen, prefix):
+            names = (prefix + str(n) for n in range(KEYS))
+            return next(name for name in names if (self.cluster.owner(harness.slot_of(name)) is frozen) == is_frozen)
+
+        home, renamed, remote = name_on(False, "home"), name_on(False, "app:"), name_on(True, "other")
+        script = "return {redis.call('INCR', ARGV[1]), redis.call('INCR', ARGV[2])}"
+        frozen("KW.MOVE", "SET", 2**52, 1, "frozen", bytes([0, 3, 1, 5]) + b"app:", "", "", "")
+        self.assertIn("keyway_families_paused", frozen.info("keyway"))
+        frozen("CONFIG", "RESETSTAT")
+        call = harness.Worker(self.c, "EVAL", script, 1, home, renamed, remote)
+        wait_until(lambda: frozen.calls("evalsha") > frozen.error_count("NOSCRIPT"), 30, "the script to reach the frozen node")
+        frozen("KW.MOVE", "SET", 2**52, 2, "settled", "", "", "", "")
+        self.assertEqual(call.finish(), [1, 1])
+        self.assertEqual(self.c("MGET", renamed, remote), [b"1", b"1"])
