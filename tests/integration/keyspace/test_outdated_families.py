@@ -408,6 +408,9 @@ class ReusedNode(MovesTest):
         for commands in ([reset, reuse], [("MULTI",), reset, ("EXEC",), reuse]):
             node = self.former_member(*commands)
             self.assertIsNone(node("KW.FAMILIES", 0))
+            # restart() kills the node. An earlier crash loses the deletion; see docs/reference/known-issues.md.
+            harness.wait_until(lambda: not node("FUNCTION", "LIST", "LIBRARYNAME", "keyway_families"), 30, "the deletion")
+            harness.wait_until(lambda: int(node.info("persistence")["aof_buffer_length"]) == 0, 30, "the AOF write")
             node.restart()
             self.assertIsNone(node("KW.FAMILIES", 0))
 
