@@ -8,10 +8,13 @@
  * trip. After a failover, shard channels wait for the same barrier before they switch to the new owner.
  *
  * Subscribers: the worker subscribes on both nodes, and delivers the old node's messages until both streams have had
- * the same ones. It detects that by summing their hashes from a marker on, which the new node publishes. A message that
- * crosses the marker makes the sums differ, and the worker tries again. The sums count only after a second marker, the
- * echo, has followed such messages from the old node. All of a lane's topics switch at once, which keeps the order
- * across channels.
+ * the same ones. It detects that by pairing their messages from a marker on, which the new node publishes. A round ends
+ * when a second marker, the echo, has followed from the old node. All of a lane's topics switch at once, which keeps
+ * the order across channels.
+ *
+ * A message from another node can cross the marker: it precedes it in one stream and follows it in the other, so it
+ * never gets a partner. Under steady traffic that happens to nearly every marker, so starting over would not help. A
+ * second round identifies such messages instead, because a partner that was in flight arrives before that round ends.
  */
 #include "base/alloc.h"
 #include "base/hash.h"
@@ -24,6 +27,7 @@
 #include "proxy/upstream/upstream.h"
 
 enum { OLD, NEW };
+enum { UNPAIRED_MAX = 16384 }; /* per lane; limits the memory while one node stalls */
 enum {
     SKEW_US = 250 * 1000, /* a third node's message that has crossed the marker shows up within this time */
     RETRY_US = 500 * 1000,
@@ -116,6 +120,47 @@ void kw_home_deinit(struct kw_pubsub *pubsub) {
 
 /* ---- Subscribers */
 
+/* Identical messages of which one stream has had more than the other. */
+struct unpaired {
+    struct kw_table_node node;
+    uint32_t hash;   /* the key */
+    int surplus;     /* of the old stream; negative if the new one is ahead */
+    uint64_t marker; /* of the round in which either stream last had one */
+};
+
+static void unpaired_free(struct kw_home_move *move, struct unpaired *message) {
+    kw_table_remove(&move->unpaired, &message->node);
+    kw_free(message);
+}
+
+static void pair_message(struct kw_home_move *move, uint32_t hash, bool is_from_new) {
+    struct kw_table_node *node = kw_table_find(&move->unpaired, &hash, sizeof(hash));
+    struct unpaired *message = node ? KW_CONTAINER_OF(node, struct unpaired, node) : kw_calloc(1, sizeof(*message));
+    if (!node) {
+        message->hash = hash;
+        kw_table_add(&move->unpaired, &message->node, &message->hash, sizeof(hash));
+    }
+    message->marker = move->marker;
+    message->surplus += is_from_new ? -1 : 1;
+    if (message->surplus == 0) unpaired_free(move, message);
+    if (move->unpaired.count >= UNPAIRED_MAX) move->has_overflowed = true;
+}
+
+/* Keeps only the messages of the round with this marker, or none if it is 0. */
+static void prune_unpaired(struct kw_home_move *move, uint64_t marker) {
+    for (struct kw_table_node *node = kw_table_next(&move->unpaired, NULL), *next; node; node = next) {
+        next = kw_table_next(&move->unpaired, node);
+        struct unpaired *message = KW_CONTAINER_OF(node, struct unpaired, node);
+        if (message->marker != marker) unpaired_free(move, message);
+    }
+}
+
+void kw_home_move_reset(struct kw_home_move *move, struct kw_feed *to, uint64_t alive_us) {
+    prune_unpaired(move, 0);
+    kw_table_deinit(&move->unpaired);
+    *move = (struct kw_home_move){.to = to, .alive_us = alive_us};
+}
+
 /* Returns the lane's next topic after `previous`, or its first one after NULL. */
 static struct kw_topic *next_topic(const struct kw_pubsub *pubsub, unsigned index, struct kw_topic *previous) {
     for (struct kw_topic *topic = previous; (topic = kw_topic_next(pubsub, topic)) && topic->kind != KW_TOPIC_SHARD;) {
@@ -128,13 +173,16 @@ static void switch_home(struct kw_pubsub *pubsub, unsigned index) {
     struct kw_lane *lane = &pubsub->lanes[index];
     KW_ASSERT(lane->move.to);
     lane->home = lane->move.to;
-    lane->move = (struct kw_home_move){0};
+    kw_home_move_reset(&lane->move, NULL, 0);
     for (struct kw_topic *topic = NULL; (topic = next_topic(pubsub, index, topic));) kw_topic_place(topic);
 }
 
+static bool is_round_complete(const struct kw_home_move *move) {
+    return move->has_marker[OLD] && move->has_marker[NEW] && move->has_echo[OLD] && move->has_echo[NEW];
+}
+
 static bool are_aligned(const struct kw_home_move *move) {
-    return move->has_marker[OLD] && move->has_marker[NEW] && move->has_echo[OLD] && move->has_echo[NEW] &&
-           move->sums[OLD] == move->sums[NEW];
+    return is_round_complete(move) && !move->has_overflowed && move->unpaired.count == 0;
 }
 
 static bool has_all_topics(const struct kw_pubsub *pubsub, unsigned index, const struct kw_feed *feed) {
@@ -151,7 +199,17 @@ static void send_marker(struct kw_lane *lane, uint64_t now_us) {
     if (!kw_feed_watch_markers(move->to) || !is_watching) return;
     uint64_t id = kw_random_u64() | 1; /* its echo has the even ID before it */
     if (!publish_marker(kw_feed_node(move->to), id)) return;
-    *move = (struct kw_home_move){.to = move->to, .marker = id, .marker_us = now_us, .alive_us = move->alive_us};
+    /* No round identifies a crossed message whose content keeps recurring, so start over after the second. */
+    bool is_second_round = is_round_complete(move) && !move->is_second_round && !move->has_overflowed;
+    if (!is_second_round) kw_home_move_reset(move, move->to, move->alive_us);
+    *move = (struct kw_home_move){
+        .to = move->to,
+        .marker = id,
+        .marker_us = now_us,
+        .alive_us = move->alive_us,
+        .is_second_round = is_second_round,
+        .unpaired = move->unpaired,
+    };
 }
 
 static void advance(struct kw_pubsub *pubsub, unsigned index) {
@@ -160,7 +218,7 @@ static void advance(struct kw_pubsub *pubsub, unsigned index) {
     struct kw_node *node = kw_lane_owner(pubsub->worker, index), *old = kw_feed_node(lane->home);
     struct kw_feed *to = node && node != old ? kw_feed_get(pubsub, node) : NULL;
     uint64_t now_us = kw_worker_now_us(pubsub->worker);
-    if (move->to != to) *move = (struct kw_home_move){.to = to, .alive_us = now_us};
+    if (move->to != to) kw_home_move_reset(move, to, now_us);
     if (!to) return;
     if (is_gone(old) || now_us - move->alive_us >= kw_request_timeout_us(pubsub->worker)) {
         switch_home(pubsub, index);
@@ -192,7 +250,7 @@ void kw_home_on_feed_lost(struct kw_pubsub *pubsub, const struct kw_feed *feed) 
         if (barrier->feed == feed) barrier->feed = NULL;
     }
     for (struct kw_lane *lane = pubsub->lanes; lane < pubsub->lanes + KW_LANES; lane++) {
-        if (feed == lane->home || feed == lane->move.to) lane->move = (struct kw_home_move){0};
+        if (feed == lane->home || feed == lane->move.to) kw_home_move_reset(&lane->move, NULL, 0);
         if (feed == lane->home) lane->home = NULL;
     }
 }
@@ -215,6 +273,7 @@ void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, str
         (number == move->marker ? move->has_marker : move->has_echo)[feed == move->to] = true;
         move->marker_us = kw_worker_now_us(pubsub->worker);
         if (feed == lane->home) move->alive_us = move->marker_us;
+        if (is_round_complete(move)) prune_unpaired(move, move->marker);
         if (are_aligned(move)) switch_home(pubsub, index);
     }
 }
@@ -223,12 +282,13 @@ void kw_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct k
                         const struct kw_outq *frame) {
     KW_ASSERT(index < KW_LANES && pubsub->lanes[index].move.to);
     struct kw_home_move *move = &pubsub->lanes[index].move;
-    if ((feed != pubsub->lanes[index].home && feed != move->to) || !move->has_marker[feed == move->to]) return;
+    if (feed != pubsub->lanes[index].home && feed != move->to) return;
+    bool follows_first_marker = move->is_second_round || move->has_marker[feed == move->to];
+    if (!follows_first_marker || move->has_overflowed) return;
     uint32_t hash = KW_FNV1A_INIT;
     for (const struct kw_seg *seg = frame->head; seg; seg = seg->next) {
         for (size_t i = 0; i < seg->len; i++) hash = kw_fnv1a_step(hash, (unsigned char)seg->chunk->data[seg->off + i]);
     }
-    /* Sums of plain FNV hashes are often equal for messages that differ only in a counter. */
-    move->sums[feed == move->to] += kw_hash(&hash, sizeof(hash));
+    pair_message(move, hash, feed == move->to);
     if (are_aligned(move)) switch_home(pubsub, index);
 }

@@ -117,7 +117,9 @@ struct kw_home_move {
     uint64_t marker_us; /* when either was last sent or received */
     uint64_t alive_us;  /* when the old node last delivered a marker, or could not be expected to */
     bool has_marker[2], has_echo[2], has_sent_echo;
-    uint64_t sums[2]; /* of the hashes of the messages since the marker */
+    bool is_second_round;
+    bool has_overflowed;      /* `unpaired` is incomplete, so the move must start over */
+    struct kw_table unpaired; /* owned; the messages that only one feed has had since the first round's marker */
 };
 
 struct kw_lane {
@@ -218,6 +220,8 @@ void kw_home_advance(struct kw_pubsub *pubsub);
 bool kw_home_awaits_bus(struct kw_pubsub *pubsub, unsigned slot);
 /* Frees the barriers. Call it after all feeds have closed. */
 void kw_home_deinit(struct kw_pubsub *pubsub);
+/* Frees the move's state, and starts a move to `to` unless that is NULL. */
+void kw_home_move_reset(struct kw_home_move *move, struct kw_feed *to, uint64_t alive_us);
 void kw_home_on_feed_lost(struct kw_pubsub *pubsub, const struct kw_feed *feed);
 void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, struct kw_arg id);
 /* Call it during a move with each ordinary message of the lane, after its delivery. */

@@ -58,7 +58,9 @@ void kw_topic_free(struct kw_topic *topic) {
     kw_table_remove(&pubsub->topics[topic->kind], &topic->node);
     for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) {
         KW_ASSERT(pubsub->lanes[i].topics > 0);
-        if (--pubsub->lanes[i].topics == 0) pubsub->lanes[i] = (struct kw_lane){0};
+        if (--pubsub->lanes[i].topics > 0) continue;
+        pubsub->lanes[i].home = NULL;
+        kw_home_move_reset(&pubsub->lanes[i].move, NULL, 0);
     }
     kw_free(topic->sources);
     kw_free(topic);

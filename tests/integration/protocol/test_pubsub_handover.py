@@ -6,6 +6,7 @@ import signal
 import subprocess
 import threading
 import time
+from unittest import mock
 
 import pytest
 
@@ -216,6 +217,29 @@ class SlowBus(HandoverBase):
         wait_until(lambda: old("PUBSUB", "NUMSUB", "once")[1] == 0, 30, "the subscription to move")
         old("PUBLISH", "once", 2)
         self.assertEqual([reply[2] for reply in c.read_n(2)], [b"1", b"2"])
+
+    def test_subscription_moves_although_messages_cross_every_marker(self):
+        """They come from a third node during the failover, and from the old owner during the migration."""
+        c, stop, sent = self.subscribe("crossing", command="SUBSCRIBE", proxy=self.proxy), threading.Event(), []
+
+        def publish(node):
+            with node.client() as publisher:
+                while not stop.wait(0.005):
+                    sent.append(b"%d" % len(sent))
+                    publisher.ok("PUBLISH", "crossing", sent[-1])
+
+        self.addCleanup(stop.set)
+        for is_failover in (True, False):
+            old = self.cluster.current_owner(0)
+            stop.clear()
+            sent.clear()
+            publisher = harness.Worker(publish, self.other_primary(old) if is_failover else old)
+            with mock.patch.object(old.relay, "delay_of", lambda data: 0.1 if b"move " in data else 0):
+                self.fail_over() if is_failover else self.migrate(0)
+                wait_until(lambda: old("PUBSUB", "NUMSUB", "crossing")[1] == 0, 30, "the subscription to move")
+            stop.set()
+            publisher.finish()
+            self.assertEqual([reply[2] for reply in c.read_n(len(sent))], sent)
 
     def test_subscriber_does_not_get_a_shard_message_again_after_a_failover(self):
         name = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == 0)
