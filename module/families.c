@@ -24,6 +24,7 @@
 #include "module/server/catalog.h"
 #include "module/server/clients.h"
 #include "module/server/node_table.h"
+#include "module/server/settings.h"
 #include "module/txn/key_locks.h"
 #include "module/txn/step_commands.h"
 
@@ -318,13 +319,19 @@ void kw_families_check_reset(void) {
     state.serial = stored_serial = state.fields[SERIAL].length = 0;
 }
 
-/* Otherwise, a restart would bring the families back. A replica's libraries are replaced by those of its primary. */
+/*
+ * Otherwise, a restart would bring the families back. A replica's libraries are replaced by those of its primary.
+ *
+ * The server has saved the reset already, so a crash must not lose the deletion. Call this before a sleep: the server
+ * then writes its AOF and replies, and the setting is restored before it reads more commands.
+ */
 static void delete_foreign_library(void) {
     if (!is_library_foreign || rm.AvoidReplicaTraffic()) return;
     is_library_foreign = false;
     if (kw_server_is_replica()) return;
     (void)kw_call_succeeded(rm.Call(kw_context, "FUNCTION", "E!cc", "DELETE", LIBRARY),
                             "delete the key families of the former cluster");
+    kw_setting_prevent_aof_delay(true);
 }
 
 /*
@@ -353,11 +360,12 @@ void kw_families_reload(void) {
     kw_arena_clear(&arena);
 }
 
-void kw_families_on_loop(void) {
+void kw_families_on_loop(bool after_sleep) {
+    kw_setting_prevent_aof_delay(false);
     if ((kw_families_may_be_reset || is_library_foreign) && !kw_server_is_busy()) {
         kw_families_check_reset();
         kw_families_may_be_reset = false;
-        delete_foreign_library();
+        if (!after_sleep) delete_foreign_library();
     }
     kw_families_reload();
 }

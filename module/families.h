@@ -43,7 +43,7 @@ void kw_families_reload(void);
 /* Forgets the families if CLUSTER RESET has succeeded. Call it before the node can get peers or slots again. */
 void kw_families_check_reset(void);
 /* Does both of those. */
-void kw_families_on_loop(void);
+void kw_families_on_loop(bool after_sleep);
 /* Returns true if a script or transaction cannot use the key now. One that has started gets updated names instead. */
 bool kw_families_block(kw_text key, bool has_started);
 /* Adds the INFO fields that tell a flush whether keys are moving between shards, or have moved for a family. */

@@ -55,7 +55,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
     kw_output_delay_on_loop(after_sleep);
     if (has_all_locks) kw_locks_verify();
     kw_channels_tick();
-    kw_families_on_loop();
+    kw_families_on_loop(after_sleep);
     (void)kw_catalog_load(); /* each step reports a failure */
 }
 

@@ -1,7 +1,10 @@
 """Commands on a proxy that has missed a change of the key families. See docs/decisions/0013-families.md."""
 
 import contextlib
+import pathlib
+import signal
 import unittest
+from unittest import mock
 
 import pytest
 
@@ -408,15 +411,30 @@ class ReusedNode(MovesTest):
         for commands in ([reset, reuse], [("MULTI",), reset, ("EXEC",), reuse]):
             node = self.former_member(*commands)
             self.assertIsNone(node("KW.FAMILIES", 0))
-            # restart() kills the node. An earlier crash loses the deletion; see docs/reference/known-issues.md.
-            harness.wait_until(lambda: not node("FUNCTION", "LIST", "LIBRARYNAME", "keyway_families"), 30, "the deletion")
-            harness.wait_until(lambda: int(node.info("persistence")["aof_buffer_length"]) == 0, 30, "the AOF write")
             node.restart()
             self.assertIsNone(node("KW.FAMILIES", 0))
+
+    @pytest.mark.release_only
+    def test_a_crash_during_a_slow_fsync_does_not_bring_them_back(self):
+        node = self.former_member(("PING",))
+        control = pathlib.Path(node.dir, "disk-fault")
+        shim = ["env", "LD_PRELOAD=" + harness.bin_path("libdisk_shim.so"), "DISK_SHIM_CONTROL=%s" % control,
+                "DISK_SHIM_DIR=%s/appendonlydir" % node.dir]
+        node.kill(signal.SIGTERM)
+        with mock.patch.object(node, "_argv", return_value=shim + node._argv()):
+            node.start()
+        self.assertEqual(node("KW.FAMILIES", 0)[0], 2**52)
+        control.write_text("hang s\n")
+        wait_until(lambda: node("FLUSHDB") and int(node.info("persistence")["aof_buffer_length"]), 30, "a postponed write")
+        node("CLUSTER", "RESET", "SOFT")
+        self.assertEqual(node("CONFIG", "GET", "appendfsync")[1], b"everysec")
+        node.restart()
+        self.assertIsNone(node("KW.FAMILIES", 0))
 
     def test_a_failed_reset_and_a_restart_keep_them(self):
         node = self.former_member(("SET", "key", 1), ("CLUSTER", "RESET"), ("PING",))
         self.assertEqual(node("KW.FAMILIES", 0)[0], 2**52)
+        wait_until(lambda: int(node.info("persistence")["aof_buffer_length"]) == 0, 30, "the families to be in the AOF")
         node.restart()
         self.assertEqual(node("KW.FAMILIES", 0)[0], 2**52)
         self.assertRaisesRegex(harness.ReplyError, "LOCKED", node, "KW.KNOWN:0:0", "DBSIZE")
