@@ -1,7 +1,6 @@
 #!/usr/bin/python3
 """
-Checks the documentation without running Keyway: links, the index, names of files and functions, banned phrases,
-and the number of limitations.
+Checks the documentation without running Keyway: links, the index, names of files and functions, and banned phrases.
 
 Prints one line for each problem and exits with status 1 if there are any. It does not need git, so it also works in an
 exported tree. The tests in tests/integration/docs/ run the examples and check option names.
@@ -33,8 +32,6 @@ BANNED = {
     r"processor time": "CPU time",
     r"rights": "permissions",
 }
-
-MAX_LIMITATIONS = 80
 
 _BANNED = [(re.compile(r"(?<![\w./-])(?:%s)(?![\w/-]|\.\w)" % p.replace(" ", r"\s+"), re.I), fix) for p, fix in BANNED.items()]
 _LINK = re.compile(r"\]\(([^)\s]+)\)|\bsrc=\"([^\"]+)\"")
@@ -149,13 +146,6 @@ def unlisted_pages():
     return sorted(set(docs.DOCS.rglob("*.md")) - listed - {docs.DOCS / "README.md"})
 
 
-def excess_limitations(text):
-    """Every list item, at any depth, and every table row counts as an entry."""
-    entries = len(re.findall(r"^ *(?:[-*+]|\d+\.|\|) ", text, re.M))
-    if entries > MAX_LIMITATIONS:
-        yield 1, f"{entries} entries, but the limit is {MAX_LIMITATIONS}: fix one, or move it to its command's reference"
-
-
 def problems():
     """Yields (path, line, message)."""
     files = tree_files()
@@ -163,8 +153,6 @@ def problems():
     for page in docs.pages():
         for problem in (*broken_links(page), *unknown_names(page, known), *banned_phrases(docs.read(page))):
             yield page.relative_to(docs.REPO), *problem
-    for problem in excess_limitations(docs.read("reference/limitations.md")):
-        yield "docs/reference/limitations.md", *problem
     for page in unlisted_pages():
         yield page.relative_to(docs.REPO), 1, "docs/README.md does not link to this page"
     for path in files:

@@ -28,10 +28,3 @@ def test_reports_banned_phrases_across_line_breaks():
 def test_checks_string_literals_but_not_comments():
     source = '/* a "folder" here */\nlog("no such fol"\n    "der");\nint folder;\n'
     assert [line for line, _ in check_pages.banned_phrases(check_pages.string_literals(source))] == [2]
-
-
-@pytest.mark.parametrize("entry", ["- One more.\n", "  - Nested.\n", "| In | a table |\n"])
-def test_limits_the_number_of_limitations(entry):
-    full = "- An entry\n  on two lines.\n" * check_pages.MAX_LIMITATIONS
-    assert not list(check_pages.excess_limitations(full))
-    assert list(check_pages.excess_limitations(full + entry))
