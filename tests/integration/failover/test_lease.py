@@ -277,7 +277,7 @@ class Lease(Base):
 
     @pytest.mark.slow
     def test_a_replaced_source_that_stalled_can_be_restarted(self):
-        """The workaround in limitations.md."""
+        """The workaround in known-issues.md."""
         self.replace_source_with_unheard_epoch(lambda direct, commands: direct.send(commands), restart=True)
 
     def make_other_epoch_highest(self):
